@@ -18,7 +18,9 @@ struct Tracked {
     log_revision: Option<i64>,
     /// The last moment at which the log had every change.
     log_current_at: Option<Instant>,
-    /// Startup, which stands in for that moment until there is one.
+    /// The last moment at which the log lacked only changes that can wait.
+    log_deferred_at: Option<Instant>,
+    /// Startup, which stands in for those moments until there is one.
     started: Instant,
     store_revision: Box<dyn Fn() -> i64 + Send>,
 }
@@ -28,8 +30,10 @@ struct Tracked {
 pub(crate) struct LogStatus {
     /// `--backup-log-interval`
     pub interval: Duration,
-    /// Time since the log last had every change, or since startup.
+    /// Time since the log last had every change that cannot wait, or since startup.
     pub lag: Duration,
+    /// Only Leases and Events were unsent at that time.
+    pub is_deferring: bool,
     /// Failed attempts since startup.
     pub failures: u64,
     /// The error of the last attempt, if it failed.
@@ -88,6 +92,7 @@ impl BackupMetrics {
             at,
             log_revision: None,
             log_current_at: None,
+            log_deferred_at: None,
             started: at,
             store_revision: Box::new(store_revision),
         });
@@ -99,6 +104,13 @@ impl BackupMetrics {
             tracked.log_revision = Some(revision);
             tracked.log_current_at = Some(at);
             tracked.status.log.iter_mut().for_each(|log| log.error = None);
+        }
+    }
+
+    /// Records that the log lacks only Leases and Events of the changes before `at`.
+    pub fn log_deferred(&self, at: Instant) {
+        if let Some(tracked) = &mut *self.lock() {
+            tracked.log_deferred_at = Some(at);
         }
     }
 
@@ -178,7 +190,8 @@ impl BackupMetrics {
             status.unsaved_for = tracked.log_current_at.map_or(status.age, |at| at.elapsed());
         }
         if let Some(log) = &mut status.log {
-            log.lag = tracked.log_current_at.unwrap_or(tracked.started).elapsed();
+            log.is_deferring = tracked.log_current_at.is_some() && tracked.log_deferred_at > tracked.log_current_at;
+            log.lag = tracked.log_current_at.max(tracked.log_deferred_at).unwrap_or(tracked.started).elapsed();
         }
         Some(status)
     }
@@ -200,7 +213,13 @@ pub(super) fn families(text: &mut Text) {
     text.value("bramble_backup_failing", "1 if the last backup attempt failed.", f64::from(u8::from(error.is_some())));
     text.counters("bramble_backup_failures_total", "Failed backup attempts.", [(&[][..], failures as f64)]);
     text.value("bramble_backup_unsaved_revisions", "Revisions that a restore would lack now.", unsaved_revisions as f64);
-    text.value("bramble_backup_unsaved_seconds", "Time since the backups had every revision.", unsaved_for.as_secs_f64());
+    // Alerts compare this with the log's interval, for which Leases and Events do not count.
+    let unsaved_for = log.as_ref().filter(|log| log.is_deferring).map_or(unsaved_for, |log| log.lag);
+    text.value(
+        "bramble_backup_unsaved_seconds",
+        "Time since the backups had every revision that is due.",
+        unsaved_for.as_secs_f64(),
+    );
     let Some(LogStatus { interval, failures, error, .. }) = log else { return };
     text.value("bramble_backup_log_interval_seconds", "Configured time between pieces of the log.", interval.as_secs_f64());
     text.value(

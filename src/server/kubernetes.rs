@@ -33,6 +33,12 @@ const MAX_OBJECTS: i64 = 500;
 /// The lowest revision that kube-apiserver 1.31 to 1.36 cannot parse on a 32-bit system, because it uses Go's `int`.
 pub(crate) const REVISION_LIMIT_32_BIT: i64 = 1 << 31;
 
+/// Whether an idle Kubernetes keeps writing `key`, and loses nothing with its last writes.
+pub(crate) fn is_ephemeral(key: &[u8]) -> bool {
+    let prefixes = [LEASES, b"/registry/masterleases/", b"/registry/peerserverleases/", b"/registry/events/"];
+    key == COMPACTION_KEY || prefixes.iter().any(|prefix| key.starts_with(prefix))
+}
+
 /// `runtime.Unknown`, which wraps each object.
 #[derive(Message)]
 struct Envelope {

@@ -74,7 +74,7 @@ pub(crate) use health::{
     BackupPlace, Contact, Figures, HIGH_REVISION, InstalledRoster, K3sFinding, K3sReport, K3sTopic, Setup, SyncCounts,
     VolatileStore,
 };
-pub(crate) use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, lease_renewal};
+pub(crate) use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, is_ephemeral, lease_renewal};
 pub use peer::NoResponse;
 #[cfg(test)]
 pub(crate) use repair_log::PowerCut;

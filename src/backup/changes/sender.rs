@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 
-use super::capture::{Summary, write_piece};
+use super::capture::{Summary, has_only_ephemeral_rows, write_piece};
 use super::chain::{Chain, Piece, Stop, log_name, log_of, plain_name, remove_partial_pieces, seems_whole};
 use super::format::Header;
 use super::link::{Base, Link};
@@ -31,6 +31,10 @@ const LONG_BYTES: u64 = 256 << 20;
 const ASSUMED_RATIO: u64 = 4;
 /// The chain is listed after this many pieces, because a lost file makes all later ones useless.
 const AUDIT_PIECES: u32 = 60;
+/// Leases and Events alone wait for this many intervals, because each file costs a stick about 70 kB of writes.
+const DEFERRED_INTERVALS: u32 = 12;
+/// The limit on that wait. Kubernetes compacts revisions after five minutes.
+const MAX_DEFERRAL: Duration = Duration::from_secs(120);
 const MIN_HEADROOM_BYTES: u64 = 1 << 20;
 
 /// The most pieces that are uploaded in 30 days. Each is also read back once, and removed later.
@@ -128,14 +132,20 @@ impl LogSender {
     /// Runs until the member stops.
     pub fn run(mut self, interval: Duration) {
         let mut delay = interval;
+        let deferral = interval.saturating_mul(DEFERRED_INTERVALS).min(MAX_DEFERRAL).saturating_sub(interval / 2);
+        let mut current_at = Instant::now();
         loop {
             let (base, is_stopping) = self.link.wait(delay);
             if base.is_some() {
                 self = LogSender { base, tail: None, sizes: Vec::new(), unverified: None, has_requested_full: false, ..self };
             }
             let started = Instant::now();
-            match self.step() {
-                Ok(revision) => BACKUPS.log_succeeded(revision, started),
+            match self.step(!is_stopping && started - current_at < deferral) {
+                Ok(Some(revision)) => {
+                    BACKUPS.log_succeeded(revision, started);
+                    current_at = started;
+                }
+                Ok(None) => BACKUPS.log_deferred(started),
                 Err(Unsent::Gap(reason)) => {
                     self.base = None;
                     self.request_full(reason);
@@ -154,10 +164,10 @@ impl LogSender {
         }
     }
 
-    /// Brings the log up to date, and returns its revision.
-    fn step(&mut self) -> Result<i64, Unsent> {
+    /// Brings the log up to date, and returns its revision. Returns `None` if the changes can wait, and it `may_defer` them.
+    fn step(&mut self, may_defer: bool) -> Result<Option<i64>, Unsent> {
         if self.server.revision() == 1 {
-            return Ok(1);
+            return Ok(Some(1));
         }
         let Some(base) = self.base.clone() else {
             self.destination.backups().inspect_err(|_| self.has_requested_full = false)?;
@@ -172,6 +182,10 @@ impl LogSender {
             1 => self.request_full("the log is long"),
             _ => return Err(Unsent::Gap("the log is too long")),
         }
+        if may_defer && self.can_wait(&tail)? {
+            self.tail = Some(tail);
+            return Ok(None);
+        }
         let extended = self.extend(&base, &mut tail);
         // A new chain gains no space unless the log is larger than its full backup.
         let is_worth_replacing =
@@ -185,7 +199,18 @@ impl LogSender {
         if is_audit_due && self.list(&base)?.name != tail.name {
             return Err(Unsent::Gap("the log does not end with the last piece that was sent"));
         }
-        Ok(self.tail.insert(tail).revision)
+        Ok(Some(self.tail.insert(tail).revision))
+    }
+
+    /// Whether there are changes since `tail`, and all are Leases and Events.
+    fn can_wait(&self, tail: &Tail) -> Result<bool, Fault> {
+        let Some(sent) = tail.summary.as_ref().filter(|_| self.server.revision() > tail.revision) else { return Ok(false) };
+        let mut view = trusted_view(&self.server)?;
+        let mut inspect = || {
+            Ok(has_only_ephemeral_rows(&mut view.keyspace, tail.revision)?
+                && Summary::of(&mut view, tail.revision)?.differs_only_in_leases(sent))
+        };
+        inspect().map_err(|fault| self.server.on_read_fault(fault))
     }
 
     fn request_full(&mut self, reason: &str) {

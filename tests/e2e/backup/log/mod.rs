@@ -316,3 +316,23 @@ fn system_full_destination_recovers_by_itself() {
     assert!(last_good.exists() && server.log().contains("to make room"));
     assert_eq!(dump(&restore(text(volume.path()), &[]).0.client()), dump(&server.client()));
 }
+
+#[test]
+fn leases_and_events_share_pieces_and_are_not_lost() {
+    let dir = TempDir::new().unwrap();
+    let mut server = start(dir.path(), &[]);
+    put_and_wait(&server, "x");
+    let mut renewals = 0;
+    until("a piece of renewals", || {
+        renewals += 1;
+        server.client().call(&put("/registry/leases/a/b", renewals.to_string()));
+        pieces(dir.path()).get(1).map(drop)
+    });
+    let time = |piece: &PathBuf| text(piece).rsplit('-').nth(2).unwrap().parse::<jiff::Timestamp>().unwrap().as_second();
+    let times = Vec::from_iter(pieces(dir.path()).iter().map(time));
+    assert!(times[1] - times[0] > 5, "a slow machine only widens this gap: {times:?}");
+    server.client().call(&put("/registry/events/a/b", "1"));
+    let expected = dump(&server.client());
+    server.terminate();
+    assert_eq!(dump(&restore(text(dir.path()), &[]).0.client()), expected);
+}
