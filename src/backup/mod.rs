@@ -19,7 +19,7 @@
 //! | [`lineage`], [`succession`] | The record of what a backup continues; decide whether the store still continues its backups |
 //! | [`source`], [`timeline`] | Resolve a reader's argument; choose a state among scheduled backups |
 //! | [`changes`] | The log of changes after each of them, and its replay |
-//! | [`destination`], [`directory`], [`s3`] | Where they are stored: a directory or a bucket |
+//! | [`destination`], [`directory`], [`s3`], [`mod@prefetch`] | Where they are stored: a directory or a bucket; download many files at once |
 //!
 //! Every file and directory is built under a temporary name, synced and then renamed, so an interruption leaves either the
 //! complete result or the previous state.
@@ -45,6 +45,7 @@ mod lineage;
 mod member_state;
 mod names;
 mod open_error;
+mod prefetch;
 mod request;
 mod restore;
 mod retention;

@@ -63,6 +63,14 @@ impl Transfer {
         self.destination.commit(name, file, &|stored| self.verify(name, stored, &file_digest))
     }
 
+    /// Like [`Transfer::commit`], but leaves the check of an upload to the server, which has its MD5. Buckets charge for downloads.
+    pub fn commit_without_download(&self, name: &str, encoded: Encoded) -> Result<(), Fault> {
+        match encoded.file {
+            NewFile::Remote(upload) => upload.finish(),
+            NewFile::Local(_) => self.commit(name, encoded),
+        }
+    }
+
     /// Checks that the existing file called `name` still has `digest`.
     pub fn check(&self, name: &str, digest: &str) -> Result<(), Fault> {
         self.verify(name, &mut self.destination.open(name)?, digest)

@@ -17,6 +17,7 @@ use crate::backup::import::{read_alarms, read_leases};
 use crate::backup::input::{Backup, OpenError, ReadOptions, WatchedReader};
 use crate::backup::keyspace::check_rows;
 use crate::backup::names::describe_state;
+use crate::backup::prefetch::prefetch;
 use crate::backup::transfer::digest_text;
 use crate::backup::unpack::read_head;
 use crate::backup::{Progress, auth, encryption, schema};
@@ -32,6 +33,8 @@ use crate::server::{Alarms, Tables};
 const UNKNOWN_LEASE_TTL_SECS: i64 = 60;
 /// Most kept rows of a piece beyond those that the chain has. A Raft snapshot can bring compacted rows back for a moment.
 const MAX_UNKNOWN_ROWS: usize = 1 << 20;
+/// The largest piece that is downloaded ahead of its turn.
+const MAX_PREFETCHED_BYTES: u64 = 256 << 10;
 
 /// The result of [`Chain::replay`].
 pub struct Replayed {
@@ -80,7 +83,10 @@ impl Chain {
         };
         if !pieces.is_empty() {
             let mut replay = Replay::new(&end.backup.database, limit.unwrap_or(i64::MAX), options, progress)?;
-            cause = replay.apply_all(&log, &pieces, &mut end, progress)?.or(cause);
+            let stopped = prefetch(&log, &pieces, &|piece| download(&log, piece), |downloads| {
+                replay.apply_all(&log, &pieces, downloads, &mut end, progress)
+            });
+            cause = stopped?.or(cause);
             end.revision = replay.revision;
             end.backup.database = replay.finish(&end.backup.database, progress).map_err(OpenError::Unavailable)?;
         }
@@ -136,15 +142,20 @@ impl<'a> Replay<'a> {
         &mut self,
         log: &Destination,
         pieces: &[&Piece],
+        downloads: &mut dyn Iterator<Item = Option<Vec<u8>>>,
         end: &mut Replayed,
         progress: Progress<'_>,
     ) -> Result<Option<String>, OpenError> {
         let total = pieces.iter().map(|piece| piece.bytes).fold(0, u64::saturating_add);
         let mut done = 0;
-        for piece in pieces {
+        for (piece, download) in pieces.iter().zip(downloads) {
             progress("Replaying", done, total);
             done = done.saturating_add(piece.bytes);
-            let header = match self.fetch(log, piece).map_err(|error| error.about(&log.locate(&piece.name))) {
+            let read = match download {
+                Some(bytes) => self.unpack(&mut bytes.as_slice(), piece),
+                None => self.fetch(log, piece),
+            };
+            let header = match read.map_err(|error| error.about(&log.locate(&piece.name))) {
                 Err(OpenError::Unusable(fault)) => return Ok(Some(fault.to_string())),
                 result => result?,
             };
@@ -246,6 +257,16 @@ impl<'a> Replay<'a> {
         let view = checkpoint.into_view(InitialState { revision, compacted, leases: leases.into_values().collect(), tables })?;
         Ok(Backup::of_view(view, options.scratch, progress)?.database)
     }
+}
+
+/// The bytes of a small piece in a bucket. Any other piece is streamed, as is one whose download fails here.
+fn download(log: &Destination, piece: &Piece) -> Option<Vec<u8>> {
+    if !log.is_remote() || piece.bytes > MAX_PREFETCHED_BYTES {
+        return None;
+    }
+    let mut bytes = Vec::new();
+    log.open(&piece.name).ok()?.take(piece.bytes + 1).read_to_end(&mut bytes).ok()?;
+    (bytes.len() as u64 == piece.bytes).then_some(bytes)
 }
 
 fn damaged(error: io::Error) -> Fault {

@@ -37,7 +37,7 @@ const DEFERRED_INTERVALS: u32 = 12;
 const MAX_DEFERRAL: Duration = Duration::from_secs(120);
 const MIN_HEADROOM_BYTES: u64 = 1 << 20;
 
-/// The most pieces that are uploaded in 30 days. Each is also read back once, and removed later.
+/// The most pieces that are uploaded in 30 days. Each is removed later.
 pub fn requests_per_month(interval: Duration) -> u64 {
     Duration::from_secs(30 * 24 * 3600).div_duration_f64(interval) as u64
 }
@@ -334,7 +334,7 @@ impl LogSender {
         let encoded = transfer.encode(name, &self.encoding, &mut next_chunk, &mut |id| self.ledger.begin_upload(&path, id))?;
         self.unverified = Some((name.to_owned(), encoded.file_digest.clone()));
         let size = encoded.bytes;
-        transfer.commit(name, encoded)?;
+        transfer.commit_without_download(name, encoded)?;
         self.sizes.push(size);
         self.unverified = None;
         self.ledger.end_upload(&path);

@@ -22,6 +22,12 @@ use crate::net::reach;
 
 /// The capacity of [`ResolvedSocketAddrs`].
 const MAX_ADDRESSES: usize = 16;
+/// The most downloads that run at once.
+pub const MAX_CONNECTIONS: usize = 16;
+/// A connection outlasts the pause between two pieces of the log.
+const MAX_IDLE_AGE: Duration = Duration::from_secs(150);
+/// The size of each of a connection's two buffers. The headers of a response must fit.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Creates an agent that speaks TLS if `tls` is given. It follows no redirect and uses no proxy.
 pub fn new(tls: Option<Arc<ClientConfig>>, idle_timeout: Duration) -> Agent {
@@ -29,6 +35,11 @@ pub fn new(tls: Option<Arc<ClientConfig>>, idle_timeout: Duration) -> Agent {
         .http_status_as_error(false)
         .max_redirects(0)
         .proxy(None)
+        .max_idle_connections(MAX_CONNECTIONS)
+        .max_idle_connections_per_host(MAX_CONNECTIONS)
+        .max_idle_age(MAX_IDLE_AGE)
+        .input_buffer_size(BUFFER_BYTES)
+        .output_buffer_size(BUFFER_BYTES)
         .user_agent(concat!("bramble/", env!("CARGO_PKG_VERSION")))
         .timeout_connect(Some(idle_timeout))
         .timeout_per_read(Some(idle_timeout))

@@ -1,6 +1,7 @@
 //! Signs and sends one S3 request. Errors are causes, to which the caller adds the operation and the object.
 
 use std::io::ErrorKind;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
@@ -28,17 +29,28 @@ const MAX_TEXT_BYTES: u64 = 4 << 20;
 /// A larger body waits for `100 Continue`. A server that refuses it would otherwise reset the connection, and hide the reason.
 const MAX_UNANNOUNCED_BYTES: usize = 64 << 10;
 
+/// The open connections to one server. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Pool(Arc<Mutex<Option<Agent>>>);
+
+impl Pool {
+    fn lock(&self) -> MutexGuard<'_, Option<Agent>> {
+        self.0.lock().expect("a panic aborts the process")
+    }
+}
+
 /// The connections and the keys for one operation.
 pub struct Client {
     pub bucket: rusty_s3::Bucket,
     pub keys: Credentials,
     agent: Agent,
+    pool: Pool,
     endpoint: String,
     tls: Tls,
 }
 
 impl Client {
-    pub fn new(settings: &BucketSettings, idle_timeout: Duration) -> Result<Client, String> {
+    pub fn new(settings: &BucketSettings, idle_timeout: Duration, pool: &Pool) -> Result<Client, String> {
         let keys = keys::load(&settings.keys)?;
         let keys = match keys.session_token {
             Some(token) => Credentials::new_with_token(keys.id, keys.secret, token),
@@ -51,8 +63,14 @@ impl Client {
         let bucket =
             bucket.map_err(|error| format!("the bucket has no host name below {endpoint} ({error}): use path-style=true"))?;
         let tls = Tls { trusted_ca_file: settings.ca_file.clone(), min_version: TlsVersion::Tls12, ..Tls::default() };
-        let tls_config = endpoint.starts_with("https:").then(|| client_config(&tls)).transpose()?;
-        Ok(Client { bucket, keys, agent: agent::new(tls_config, idle_timeout), endpoint, tls })
+        let agent = match &mut *pool.lock() {
+            Some(agent) => agent.clone(),
+            empty => {
+                let tls_config = endpoint.starts_with("https:").then(|| client_config(&tls)).transpose()?;
+                empty.insert(agent::new(tls_config, idle_timeout)).clone()
+            }
+        };
+        Ok(Client { bucket, keys, agent, pool: pool.clone(), endpoint, tls })
     }
 
     /// Sends a request and returns the text of its response.
@@ -108,7 +126,11 @@ impl Client {
                     let refusal = Refusal::new(&response, &text);
                     (refusal.is_transient(), refusal.explain(&self.endpoint, host::unix_time()))
                 }
-                Err(error) => (is_disconnect(&error), self.explain(error)),
+                Err(error) => {
+                    // The next operation reads the CA file again, and uses no connection that a router may have forgotten.
+                    *self.pool.lock() = None;
+                    (is_disconnect(&error), self.explain(error))
+                }
             };
             thread::sleep(delays.next().filter(|_| is_transient).ok_or(cause)?);
         }
@@ -165,7 +187,7 @@ mod tests {
     #[test]
     fn bucket_is_in_the_host_name_or_the_path() {
         let env = [("AWS_ACCESS_KEY_ID".to_owned(), "id".to_owned()), ("AWS_SECRET_ACCESS_KEY".to_owned(), "secret".to_owned())];
-        let client = |url| Client::new(&BucketSettings::parse(url, &env).unwrap(), REQUEST_TIMEOUT);
+        let client = |url| Client::new(&BucketSettings::parse(url, &env).unwrap(), REQUEST_TIMEOUT, &Pool::default());
         let base = |url| client(url).map(|client| client.bucket.base_url().to_string());
         assert_eq!(base("s3://pis?region=eu-west-1").unwrap(), "https://pis.s3.eu-west-1.amazonaws.com/");
         assert_eq!(base("s3://my.pis").unwrap(), "https://s3.us-east-1.amazonaws.com/my.pis/");

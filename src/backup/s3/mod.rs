@@ -22,8 +22,9 @@ use std::fmt;
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-use self::client::Client;
+pub use self::agent::MAX_CONNECTIONS;
 pub use self::client::REQUEST_TIMEOUT;
+use self::client::{Client, Pool};
 pub use self::upload::{PART_BYTES, Upload};
 use crate::config::BucketSettings;
 use crate::error::Fault;
@@ -34,17 +35,18 @@ const MAX_PAGES: usize = 1000;
 /// Limit on the memory of a listing's selected entries: about 60,000 backups.
 const MAX_LISTING_BYTES: usize = 12 << 20;
 
-/// A prefix in a bucket. Each operation reads the credentials and CA files again, so they can be rotated.
+/// A prefix in a bucket. Each operation reads the credentials again, and one after a failure the CA file, so both can be rotated.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     settings: BucketSettings,
+    pool: Pool,
     /// How long the server may neither send nor accept a byte.
     pub idle_timeout: Duration,
 }
 
 impl Bucket {
     pub fn new(settings: BucketSettings) -> Bucket {
-        Bucket { settings, idle_timeout: DEFAULT_IDLE_TIMEOUT }
+        Bucket { settings, pool: Pool::default(), idle_timeout: DEFAULT_IDLE_TIMEOUT }
     }
 
     /// Returns what `select` makes of the name and size of each object directly below the prefix.
@@ -119,7 +121,7 @@ impl Bucket {
 
     /// Appends a segment to the prefix.
     pub fn join(&self, segment: &str) -> Bucket {
-        Bucket { settings: BucketSettings { prefix: self.key(segment) + "/", ..self.settings.clone() }, ..*self }
+        Bucket { settings: BucketSettings { prefix: self.key(segment) + "/", ..self.settings.clone() }, ..self.clone() }
     }
 
     /// Splits the last segment off the prefix.
@@ -143,7 +145,7 @@ impl Bucket {
     }
 
     fn client(&self) -> Result<Client, String> {
-        Client::new(&self.settings, self.idle_timeout)
+        Client::new(&self.settings, self.idle_timeout, &self.pool)
     }
 
     fn key(&self, name: &str) -> String {

@@ -74,7 +74,9 @@ impl Refusal {
             ("BadDigest", _) => "the data was damaged on its way: check the network and any proxy",
             ("EntityTooLarge", _) | (_, 413) => "let the server, and any proxy before it, accept requests of 6 MB",
             (_, 405 | 501) => "the server must support ListObjectsV2 and multipart uploads: check the endpoint",
-            (_, 401 | 403) => "check the access keys, and allow them to list, get, put and delete objects in the bucket",
+            (_, 401 | 403) => {
+                "check the access keys, and allow them to list, get, put and delete objects in the bucket. Check any daily cap too"
+            }
             (_, 200 | 429 | 500..) => "the server is overloaded, full or failing: see its log",
             _ => "check the endpoint, the region and path-style",
         }

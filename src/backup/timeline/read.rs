@@ -12,6 +12,7 @@ use crate::backup::encryption::{self, Identities};
 use crate::backup::input::{OpenError, ReadOptions, WatchedReader};
 use crate::backup::lineage::Lineage;
 use crate::backup::names::{BackupFile, describe_state};
+use crate::backup::prefetch::prefetch;
 use crate::backup::unpack::read_head;
 use crate::backup::{Progress, gzip};
 use crate::error::Fault;
@@ -39,11 +40,16 @@ pub struct Opened<'t> {
 impl Timeline {
     /// Lists the chains of `member`, or of all members. The others' logs are not listed.
     pub fn list(destination: &Destination, member: Option<&str>, identities: &Identities) -> Result<Timeline, Fault> {
-        let list = |full: BackupFile| match member {
-            Some(name) if full.member != name && !full.is_of(name) => Ok(Chain::of(full)),
-            _ => Ok(Chain { lineage: read_lineage(destination, &full, identities)?, ..Chain::list(destination, &full)? }),
+        let is_wanted = |full: &BackupFile| member.is_none_or(|name| full.member == name || full.is_of(name));
+        let list = |full: &BackupFile| if is_wanted(full) { Chain::list(destination, full) } else { Ok(Chain::of(full.clone())) };
+        let with_lineage = |chain: Result<Chain, Fault>| {
+            let chain = chain?;
+            let lineage = if is_wanted(&chain.full) { read_lineage(destination, &chain.full, identities)? } else { None };
+            Ok(Chain { lineage, ..chain })
         };
-        let chains = destination.backups()?.into_iter().map(list).collect::<Result<_, Fault>>()?;
+        let chains = prefetch(destination, &destination.backups()?, &list, |chains| {
+            chains.map(with_lineage).collect::<Result<_, Fault>>()
+        })?;
         Ok(Timeline { destination: destination.clone(), chains })
     }
 

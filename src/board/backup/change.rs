@@ -114,7 +114,7 @@ pub fn report_log(destination: &Destination, interval: Option<Duration>) {
     let count = requests_per_month(interval);
     let cost = match destination {
         Destination::Directory(_) => format!("{count} write requests per month"),
-        Destination::Bucket(_) => format!("{count} PUT requests per month, and as many GET and DELETE requests"),
+        Destination::Bucket(_) => format!("{count} PUT requests per month, and as many DELETE requests"),
     };
     println_lossy!("Changes are sent every {interval:?}: at most {cost}.");
     println_lossy!("ETCD_BACKUP_LOG_INTERVAL in /etc/default/bramble overrides that interval.");

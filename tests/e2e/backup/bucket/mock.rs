@@ -7,6 +7,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use md5::{Digest as _, Md5};
@@ -50,6 +51,11 @@ pub struct State {
     pub failures: Vec<(Operation, Failure, usize)>,
     /// The operation and target of each request so far.
     pub requests: Vec<(Operation, String)>,
+    pub connections: usize,
+    /// Delays each response. A new connection costs two more, as with TLS 1.3.
+    pub round_trip: Duration,
+    /// The keys per page of a listing, if not [`PAGE_KEYS`].
+    pub page_keys: Option<usize>,
 }
 
 pub struct Mock {
@@ -64,7 +70,13 @@ impl Mock {
         let state = Arc::downgrade(&mock.state);
         thread::spawn(move || {
             for (stream, state) in listener.incoming().map_while(|stream| stream.ok().zip(state.upgrade())) {
-                thread::spawn(move || serve(&stream, &state));
+                state.lock().unwrap().connections += 1;
+                let round_trip = state.lock().unwrap().round_trip;
+                thread::spawn(move || {
+                    _ = stream.set_nodelay(true);
+                    thread::sleep(2 * round_trip);
+                    while serve(&stream, &state, round_trip).unwrap_or(false) {}
+                });
             }
         });
         mock
@@ -100,13 +112,13 @@ impl Drop for Mock {
     }
 }
 
-/// Serves one request.
-fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
+/// Serves one request, and returns whether the connection stays open.
+fn serve(mut stream: &TcpStream, state: &Mutex<State>, round_trip: Duration) -> io::Result<bool> {
     let mut reader = BufReader::new(stream);
     let head: Vec<String> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
     let Some([method, target, _]) = head.first().and_then(|line| <[&str; 3]>::try_from(line.split(' ').collect::<Vec<_>>()).ok())
     else {
-        return Ok(());
+        return Ok(false);
     };
     let header = |name: &str| head.iter().find_map(|line| line.strip_prefix(name));
     let operation = operation(method, target);
@@ -125,12 +137,14 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
         Some(Failure::Refuse(status, code, extra)) => (status, extra, error(code, target)),
         Some(Failure::Garbage) => (200, "", b"<html>It works</html>".to_vec()),
         Some(Failure::Endless(step)) => (200, "", endless_page(target, step).into()),
-        Some(Failure::Silence) => return io::copy(&mut reader, &mut io::sink()).map(drop),
-        Some(Failure::Truncate) => return stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n"),
-        Some(Failure::Disconnect) => return Ok(()),
+        Some(Failure::Silence) => return io::copy(&mut reader, &mut io::sink()).map(|_| false),
+        Some(Failure::Truncate) => return stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n").map(|()| false),
+        Some(Failure::Disconnect) => return Ok(false),
     };
-    write!(stream, "HTTP/1.1 {status} Status\r\nconnection: close\r\ncontent-length: {}\r\n{extra}\r\n", body.len())?;
-    stream.write_all(&body)
+    thread::sleep(round_trip);
+    let close = if failure.is_some() { "connection: close\r\n" } else { "" };
+    let head = format!("HTTP/1.1 {status} Status\r\n{close}content-length: {}\r\n{extra}\r\n", body.len());
+    stream.write_all(&[head.into_bytes(), body].concat()).map(|()| failure.is_none())
 }
 
 fn operation(method: &str, target: &str) -> Operation {
@@ -175,7 +189,8 @@ impl State {
         let mut response = Vec::new();
         match operation {
             Operation::List => {
-                response = self.page(parameter(target, "continuation-token").map_or(0, |n| n.parse().unwrap())).into()
+                let prefix = parameter(target, "prefix").unwrap_or_default().replace("%2F", "/");
+                response = self.page(&prefix, parameter(target, "continuation-token").map_or(0, |n| n.parse().unwrap())).into()
             }
             Operation::Get => response = self.objects[&key].clone(),
             Operation::Put => _ = self.objects.insert(key, body),
@@ -192,14 +207,16 @@ impl State {
         (200, "etag: \"tag\"\r\n", response)
     }
 
-    fn page(&self, start: usize) -> String {
+    fn page(&self, prefix: &str, start: usize) -> String {
+        let listed = || self.objects.iter().filter(|(key, _)| key.strip_prefix(prefix).is_some_and(|name| !name.contains('/')));
+        let page_keys = self.page_keys.unwrap_or(PAGE_KEYS);
         let entry =
             |(key, bytes): (&String, &Vec<u8>)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", bytes.len());
-        let entries: String = self.objects.iter().skip(start).take(PAGE_KEYS).map(entry).collect();
-        let next = start + PAGE_KEYS;
+        let entries: String = listed().skip(start).take(page_keys).map(entry).collect();
+        let next = start + page_keys;
         let more = format!(
             "<IsTruncated>{}</IsTruncated><NextContinuationToken>{next}</NextContinuationToken>",
-            next < self.objects.len()
+            next < listed().count()
         );
         format!("<ListBucketResult {XMLNS}>{entries}{more}</ListBucketResult>")
     }

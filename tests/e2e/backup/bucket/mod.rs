@@ -123,16 +123,22 @@ fn log_survives_failed_requests_and_expires_with_its_backup() {
     let server = builder(&mock.url()).flag(EVERY_SECOND).flag("--backup-retention=1").start();
     put_and_wait(&server, "first");
     let refusal = Failure::Refuse(403, "AccessDenied", "");
-    for failure in [(Operation::Put, refusal), (Operation::Get, refusal), (Operation::Get, Failure::Garbage)] {
+    for failure in [(Operation::Put, refusal), (Operation::Put, Failure::Disconnect)] {
         mock.state().failures = vec![(failure.0, failure.1, 1)];
         put_and_wait(&server, &format!("{failure:?}"));
         wait_for_metric(&server, "log_failing 0");
     }
+    put_and_wait(&server, "reconnected");
+    let connections = mock.state().connections;
+    mock.state().requests.clear();
+    put_and_wait(&server, "one request");
+    assert_eq!(mock.state().connections, connections);
+    assert!(matches!(mock.state().requests[..], [(Operation::Put, _)]));
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "[default]\naws_access_key_id = id\naws_secret_access_key = secret\n").unwrap();
     let url = format!("{}&credentials-file={}", mock.url(), text(file.path()));
     assert_eq!(dump(&restore(&url, &[]).0.client()), dump(&server.client()));
-    assert_eq!(mock.keys().len(), 4, "one chain has all changes");
+    assert_eq!(mock.keys().len(), 5, "one chain has all changes");
     let full = url.replace("pre/fix", &mock.keys()[0]);
     assert_eq!(restore(&full, &[]).0.client().call(&everything()).count, 1);
     request(&server).unwrap();
