@@ -1,5 +1,8 @@
-//! Measures the cost of the backup log. tmpfs stands in for the device that holds the backups.
+//! Measures the cost of the backup log to the server, to a stick and to a bucket.
 
+#[allow(dead_code, reason = "the benchmark injects no failures")]
+#[path = "../e2e/backup/bucket/mock.rs"]
+mod mock;
 #[path = "../robustness/fuzz/targets/backup_pieces.rs"]
 mod pieces;
 
@@ -9,8 +12,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bramble::pb::mvccpb::KeyValue;
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
+use self::mock::{Mock, Operation};
 use super::Missed;
 use super::backup::with_peak_memory;
 use super::card::{self, Cards, Profile};
@@ -31,9 +35,12 @@ const ROUNDS: usize = 3;
 /// The updates last about two intervals.
 const BUSY: Load = Load { updates: 30_000, ..card::BUSY };
 const IDLE: Duration = Duration::from_secs(60);
+/// Five of the log's longest pauses, and two of Kubernetes's compactions.
+const LONG_IDLE: Duration = Duration::from_secs(600);
+const BUCKET_INTERVAL_SECS: i64 = 60;
+const ROUND_TRIP: Duration = Duration::from_millis(40);
 const NODES: usize = 3;
-/// Kubernetes compacts every five minutes.
-const PIECES_PER_COMPACTION: i64 = 300 / INTERVAL_SECS;
+const COMPACTION_SECS: i64 = 300;
 
 /// Runs the `backup-log` benchmark.
 pub fn run() -> Missed {
@@ -49,7 +56,21 @@ pub fn run() -> Missed {
     report.note(&format!("Idle bytes to the card, without and with the log: {}, {}", off.bytes, on.bytes));
     report.own_row("  more idle writes to the card, %", 100.0 * (on.bytes as f64 / off.bytes as f64 - 1.0), Some(5.0));
     report.note(&format!("The replayed log is generated: that load's objects, {} writes per piece.", off.writes_per_piece));
-    report.own_row("  restore of twelve idle hours, s", replay(off), Some(10.0));
+    report.own_row("  restore of twelve idle hours, s", replay(&off, None), Some(10.0));
+    report.note(&format!(
+        "The bucket is a mock on loopback that delays each response by {ROUND_TRIP:?}, and each connection by twice that."
+    ));
+    report.own_row("  the same from a bucket, with a piece a minute, s", replay(&off, Some(bucket())), Some(15.0));
+    let (megabytes, reads) = thread::scope(|scope| {
+        let stick = scope.spawn(stick_megabytes_per_day);
+        let reads = bucket_reads_per_day();
+        (stick.join().unwrap(), reads)
+    });
+    report
+        .note(&format!("The stick is an ext4 loop device, under {LONG_IDLE:?} of the idle load. Full backups are not included."));
+    report.own_row("  idle writes to a stick, MB a day", megabytes, Some(150.0));
+    report.note("Reads are the GETs and listings of one member's 120 pieces and one full backup, scaled to 1,440 pieces and three members.");
+    report.own_row("  bucket reads by three members, per day", reads, Some(2500.0));
     report.finish()
 }
 
@@ -110,25 +131,70 @@ fn idle(has_log: bool) -> Idle {
     Idle { bytes, writes_per_piece, changed: all.kvs.into_iter().filter(|kv| kv.mod_revision > first).collect(), backups }
 }
 
-/// Extends the last full backup by twelve hours of log on a disk, and returns the seconds that its restore takes.
-fn replay(Idle { writes_per_piece, changed, backups, .. }: Idle) -> f64 {
-    let name = fs::read_dir(&backups).unwrap().map(|entry| entry.unwrap().file_name()).max().unwrap();
+fn stick_megabytes_per_day() -> f64 {
+    let stick = Volume::mount_with(1 << 30, NOATIME).expect("this benchmark needs root and loop devices");
+    let builder = Store::Bramble.for_kubernetes().flag(format!("--backup-dir={}", stick.path().display()));
+    let server = builder.flag(format!("--backup-log-interval={INTERVAL_SECS}s")).start();
+    idle::fill(&server, NODES);
+    back_up(&server);
+    let before = stick.settle();
+    idle::play(&server, NODES, LONG_IDLE);
+    stick.wear(before).bytes as f64 / 1e6 * Duration::from_hours(24).div_duration_f64(LONG_IDLE)
+}
+
+/// A mock bucket, and its URL, which names the file with the keys.
+fn bucket() -> (Mock, String, NamedTempFile) {
+    let mock = Mock::start();
+    mock.state().page_keys = Some(1000);
+    mock.state().round_trip = ROUND_TRIP;
+    let keys = NamedTempFile::new().unwrap();
+    fs::write(&keys, "[default]\naws_access_key_id = id\naws_secret_access_key = secret\n").unwrap();
+    let url = format!("{}&credentials-file={}", mock.url(), keys.path().display());
+    (mock, url, keys)
+}
+
+fn bucket_reads_per_day() -> f64 {
+    const PIECES: usize = 120;
+    let (mock, url, _keys) = bucket();
+    let server = Server::builder().flag(format!("--backup-url={url}")).flag("--backup-log-interval=1s").start();
+    while mock.keys().len() <= PIECES + 1 {
+        server.client().call(&put("key", ""));
+        thread::sleep(Duration::from_millis(500));
+    }
+    let reads =
+        mock.state().requests.iter().filter(|(operation, _)| matches!(operation, Operation::Get | Operation::List)).count();
+    (3 * reads * 1440 / PIECES) as f64
+}
+
+/// Extends the last full backup by twelve hours of log, on a disk or in a bucket, and returns the seconds that its restore takes.
+fn replay(Idle { writes_per_piece, changed, backups, .. }: &Idle, bucket: Option<(Mock, String, NamedTempFile)>) -> f64 {
+    let interval = if bucket.is_some() { BUCKET_INTERVAL_SECS } else { INTERVAL_SECS };
+    let writes_per_piece = writes_per_piece * interval / INTERVAL_SECS;
+    let pieces_per_compaction = COMPACTION_SECS / interval;
+    let name = fs::read_dir(backups).unwrap().map(|entry| entry.unwrap().file_name()).max().unwrap();
     let dir = TempDir::new().unwrap();
     fs::copy(backups.path().join(&name), dir.path().join(&name)).unwrap();
-    let mut log = pieces::LogWriter::new(&dir.path().join(name));
+    let mut files = vec![dir.path().join(name)];
+    let mut log = pieces::LogWriter::new(&files[0]);
     let mut compacted = -1;
-    for number in 1..=12 * 3600 / INTERVAL_SECS {
+    for number in 1..=12 * 3600 / interval {
         let end = log.revision + writes_per_piece;
-        if number % PIECES_PER_COMPACTION == 0 {
-            compacted = end - PIECES_PER_COMPACTION * writes_per_piece;
+        if number % pieces_per_compaction == 0 {
+            compacted = end - pieces_per_compaction * writes_per_piece;
         }
         let object = |main: i64| changed[main as usize % changed.len()].clone();
         let row = |main| pieces::row(main, &KeyValue { create_revision: 2, mod_revision: main, version: 2, ..object(main) });
-        log.append(end, compacted, &[], &Vec::from_iter((log.revision + 1..=end).flat_map(row)));
+        files.push(log.append(end, compacted, &[], &Vec::from_iter((log.revision + 1..=end).flat_map(row))));
     }
     // Otherwise the restore's syncs would wait for these files. They stay in the page cache.
     rustix::fs::syncfs(fs::File::open(&dir).unwrap()).unwrap();
-    let source = Snapshot { path: dir.path().display().to_string(), dir };
+    let mut path = dir.path().display().to_string();
+    if let Some((mock, url, _)) = &bucket {
+        let objects = files.iter().map(|file| (file.display().to_string().replace(&path, "pre/fix"), fs::read(file).unwrap()));
+        mock.state().objects.extend(objects);
+        path.clone_from(url);
+    }
+    let source = Snapshot { path, dir };
     let target = Server::builder().prepare();
     let started = Instant::now();
     let output = source.restore_with(&under_test(), &target, &[]);

@@ -127,6 +127,9 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
             ("More heap at the peak, MB", &["more heap"]),
             ("More writes to the card under an idle Kubernetes, %", &["more idle writes"]),
             ("Restore of twelve idle hours from a directory, s", &["twelve idle hours"]),
+            ("The same from a mock bucket, with a piece a minute and a round trip of 40 ms, s", &["from a bucket"]),
+            ("The log's writes to an ext4 stick under an idle Kubernetes, MB a day", &["to a stick"]),
+            ("GETs and listings of three members, per day", &["bucket reads"]),
         ],
     ),
     (
