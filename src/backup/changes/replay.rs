@@ -7,9 +7,9 @@ use std::time::SystemTime;
 
 use flate2::read::MultiGzDecoder;
 
-use super::chain::{Chain, Piece, Stop, log_of, plain_name};
+use super::chain::{Chain, Piece, Stop, log_of, open_full, plain_name};
 use super::format::{Header, PieceReader};
-use super::rows::Rows;
+use super::rows::{HistoryVisitor, Rows};
 use crate::auth::AuthState;
 use crate::backup::checksum::Checksum;
 use crate::backup::destination::Destination;
@@ -67,6 +67,37 @@ impl Chain {
         options: ReadOptions<'_>,
         progress: Progress<'_>,
     ) -> Result<Replayed, OpenError> {
+        let (mut end, replay) = self.read(destination, full, stop, options, progress)?;
+        if let Some(replay) = replay {
+            end.backup.database = replay.finish(&end.backup.database, progress).map_err(OpenError::Unavailable)?;
+        }
+        Ok(end)
+    }
+
+    /// Visits every row of the chain in revision order, compacted or not. The result describes the end, but has the full backup's state.
+    pub fn scan(
+        &self,
+        destination: &Destination,
+        options: ReadOptions<'_>,
+        progress: Progress<'_>,
+        visit: HistoryVisitor<'_>,
+    ) -> Result<Replayed, OpenError> {
+        let full = open_full(destination, &self.full, options, progress)?;
+        let (end, replay) = self.read(destination, full, Stop::End, options, progress)?;
+        let rows = replay.map_or_else(|| Rows::new(options.scratch), |replay| Ok(replay.rows));
+        rows.and_then(|mut rows| rows.scan_all(&end.backup.database, end.revision, visit)).map_err(OpenError::Unavailable)?;
+        Ok(end)
+    }
+
+    /// Reads and verifies the pieces up to `stop`, if there are any.
+    fn read<'a>(
+        &self,
+        destination: &Destination,
+        full: Backup,
+        stop: Stop,
+        options: ReadOptions<'a>,
+        progress: Progress<'_>,
+    ) -> Result<(Replayed, Option<Replay<'a>>), OpenError> {
         let log = log_of(destination, &self.full);
         let (pieces, missing) = self.plan(stop);
         let limit = if let Stop::Revision(revision) = stop { Some(revision) } else { None };
@@ -81,6 +112,7 @@ impl Chain {
             membership: None,
             applied: None,
         };
+        let mut applied = None;
         if !pieces.is_empty() {
             let mut replay = Replay::new(&end.backup.database, limit.unwrap_or(i64::MAX), options, progress)?;
             let stopped = prefetch(&log, &pieces, &|piece| download(&log, piece), |downloads| {
@@ -88,13 +120,13 @@ impl Chain {
             });
             cause = stopped?.or(cause);
             end.revision = replay.revision;
-            end.backup.database = replay.finish(&end.backup.database, progress).map_err(OpenError::Unavailable)?;
+            applied = Some(replay);
         }
         let unreached = limit.filter(|limit| *limit > end.revision).map(|limit| format!("the backups lack revision {limit}"));
         end.shortfall =
             cause.or(unreached).map(|cause| format!("the replay ends at {}: {cause}", describe_state(end.revision, end.time)));
         end.backup.warnings.extend(end.shortfall.clone());
-        Ok(end)
+        Ok((end, applied))
     }
 }
 

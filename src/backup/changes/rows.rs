@@ -18,6 +18,8 @@ const BUFFER_BYTES: usize = 128 << 10;
 const ROW_OVERHEAD_BYTES: u64 = 64;
 
 type Visitor<'a> = &'a mut dyn FnMut(Revision, &RowFields<'_>) -> Result<(), Fault>;
+/// The last argument is false if a write that the log lacks may have superseded the row.
+pub type HistoryVisitor<'a> = &'a mut dyn FnMut(Revision, &RowFields<'_>, bool) -> Result<(), Fault>;
 
 /// Rows in revision order.
 pub struct Rows<'a> {
@@ -104,10 +106,15 @@ impl<'a> Rows<'a> {
 
     /// Visits the rows up to revision `through`.
     fn scan(&mut self, full: &Database, through: i64, visit: Visitor<'_>) -> Result<(), Fault> {
+        self.scan_all(full, through, &mut |at, row, exists| if exists { visit(at, row) } else { Ok(()) })
+    }
+
+    /// Also visits the rows that [`Rows::retain`] has dropped.
+    pub fn scan_all(&mut self, full: &Database, through: i64, visit: HistoryVisitor<'_>) -> Result<(), Fault> {
         full.scan(schema::KEY, &mut |key, value| {
             let (key, row) = schema::decode_row(key, value)?;
-            let is_wanted = !value.is_empty() && key.revision.main <= through && self.exists(key.revision);
-            if is_wanted { visit(key.revision, &row) } else { Ok(()) }
+            let is_wanted = !value.is_empty() && key.revision.main <= through;
+            if is_wanted { visit(key.revision, &row, self.exists(key.revision)) } else { Ok(()) }
         })?;
         self.file.rewind().map_err(|error| unusable(self.scratch, &error))?;
         let mut input = BufReader::with_capacity(BUFFER_BYTES, self.file.get_ref());
@@ -119,9 +126,7 @@ impl<'a> Rows<'a> {
             if revision.main > through {
                 break;
             }
-            if self.exists(revision) {
-                visit(revision, &row)?;
-            }
+            visit(revision, &row, self.exists(revision))?;
         }
         Ok(())
     }

@@ -31,6 +31,8 @@ pub(super) enum Subcommand {
     Diff(Diff),
     Watch(Watch),
     Top(Top),
+    Deleted(Deleted),
+    Export(Export),
 }
 
 /// One side of `registry diff`.
@@ -169,6 +171,18 @@ subcommands! {
         #[argh(switch)]
         pub resources: bool,
     }
+
+    /// List the objects that have vanished, from the backups.
+    #[argh(subcommand, name = "deleted", example = "sudo {command_name} --since 2h -n shop", note = "Pass a row's last column to `registry export --at`, or to `registry get --export --at`.")]
+    struct Deleted {
+        /// look back to this revision, time (14:30) or age (default: 1d)
+        #[argh(option, arg_name = "moment")]
+        pub since: Option<At>,
+    }
+
+    /// Print a namespace and its objects for kubectl apply.
+    #[argh(subcommand, name = "export", example = "sudo {command_name} -n shop --at 2h --show-secrets | kubectl apply -f -", note = "The files in volumes are not in a backup.")]
+    struct Export {}
 }
 
 fn number(text: &str) -> Result<i64, String> {

@@ -9,7 +9,7 @@ use super::object::Object;
 
 /// A stored value, and whether it may be shown.
 pub struct Contents<'v> {
-    bytes: &'v [u8],
+    pub bytes: &'v [u8],
     decoded: Result<Value, Undecodable>,
     /// Set for a Secret whose contents were not requested.
     pub is_hidden: bool,

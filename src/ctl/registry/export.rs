@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::fields::text;
+use super::fields::{items, text};
+use super::names::Name;
 use super::render::compact;
 
 /// The fields that are removed from every object, as space-separated JSON pointers (RFC 6901). The
@@ -17,6 +18,39 @@ const TRANSIENT_FINALIZERS: [&str; 4] =
 /// A Job's generated selector and labels hold its old UID, which validation rejects.
 const JOB_SELECTOR: &str = "/spec/selector /metadata/labels/controller-uid /metadata/labels/batch.kubernetes.io~1controller-uid \
     /spec/template/metadata/labels/controller-uid /spec/template/metadata/labels/batch.kubernetes.io~1controller-uid";
+
+/// The order in which resources are applied. Pods and custom resources follow what they refer to, and `*` stands for all others. A
+/// new quota rejects objects until its controller has counted them.
+const ORDER: &str = "namespaces customresourcedefinitions persistentvolumes limitranges networkpolicies serviceaccounts secrets \
+    configmaps persistentvolumeclaims roles rolebindings services * pods resourcequotas";
+
+/// The place of `resource` in [`ORDER`].
+pub fn rank(resource: &str) -> Option<usize> {
+    [resource, "*"].iter().find_map(|name| ORDER.split(' ').position(|known| known == *name))
+}
+
+/// Whether a namespace's export leaves the stored object out, because a controller recreates it or because it would run again.
+pub fn is_left_out(name: &Name, object: &Value) -> bool {
+    let metadata = &object["metadata"];
+    let has_finished =
+        |condition: &Value| matches!(text(&condition["type"]), "Complete" | "Failed") && condition["status"] == "True";
+    match (name.resource.as_str(), name.name.as_str()) {
+        // A controller would create another password, or an empty volume.
+        ("secrets" | "persistentvolumeclaims" | "namespaces", _) => false,
+        _ if items(&metadata["ownerReferences"]).iter().any(|owner| owner["controller"] == true || owner["kind"] == "Pod") => {
+            true
+        }
+        ("configmaps", "kube-root-ca.crt") => true,
+        ("serviceaccounts", "default") => {
+            [&object["imagePullSecrets"], &object["automountServiceAccountToken"], &metadata["annotations"]]
+                .iter()
+                .all(|field| field.is_null())
+        }
+        ("jobs", _) => items(&object["status"]["conditions"]).iter().any(has_finished),
+        ("pods", _) => matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed"),
+        _ => false,
+    }
+}
 
 /// Prepares an object of `resource`, such as `pods`.
 pub fn export(resource: &str, object: &mut Value) {
@@ -44,6 +78,10 @@ pub fn export(resource: &str, object: &mut Value) {
             object,
             "/metadata/annotations/pv.kubernetes.io~1bind-completed /metadata/annotations/pv.kubernetes.io~1bound-by-controller",
         ),
+        // The token names the UID of its old ServiceAccount. The controller issues another.
+        "secrets" if object["type"] == "kubernetes.io/service-account-token" => {
+            remove(object, "/data /metadata/annotations/kubernetes.io~1service-account.uid");
+        }
         // Older API servers stored v1beta1, which has the same fields and is no longer served.
         "apiservices" => set(object, "apiVersion", "apiregistration.k8s.io/v1"),
         _ => {}

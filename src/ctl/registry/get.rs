@@ -1,14 +1,18 @@
 //! `registry get`: prints one object.
 
+use serde_json::Value;
+
 use super::args::{Get, Notation};
 use super::contents::Contents;
 use super::decode::{drop_unknown_fields, is_protobuf};
 use super::export::{export, set};
 use super::lookup::{Found, Target};
+use super::names::Name;
 use super::{Printer, render};
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::output::{Format, Output};
+use crate::ctl::snapshot::print_warnings;
 
 pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     let target = Target::parse(&args.object, "get")?;
@@ -48,26 +52,48 @@ fn print_fields(found: &Found, contents: &Contents<'_>, out: &mut Output) {
 
 /// Prints the object as kubectl does.
 fn print_manifest(args: &Get, found: &Found, contents: &Contents<'_>, out: &mut Output) -> Result<(), Exit> {
-    let (name, kv) = (&found.name, &found.response.kvs[0]);
-    let mut object = contents.object().map_err(|problem| Exit::error(format!("cannot decode {name}: {problem}")))?;
-    if !args.export {
-        // The API server does not store the resource version: it is the key's revision.
-        if let Some(metadata) = object.get_mut("metadata") {
-            set(metadata, "resourceVersion", &kv.mod_revision.to_string());
-        }
-    } else if contents.is_hidden {
-        return Err(Exit::error("an export would reveal the contents of a Secret: add --show-secrets"));
-    } else {
-        let unknown = if is_protobuf(&kv.value) { drop_unknown_fields(&mut object) } else { 0 };
-        if unknown > 0 {
-            eprintln_lossy!("Warning: the export omits {unknown} fields that this release does not know; -o yaml shows them");
-        }
-        export(&name.resource, &mut object);
-    }
+    let object = if args.export { exported(&found.name, contents)? } else { served(found, contents)? };
     let render = match args.output {
         Some(Notation::Json) => render::json,
         Some(Notation::Yaml) | None => render::yaml,
     };
     render(&object, &mut |line| out.line(line));
     Ok(())
+}
+
+/// The object as the API server returns it. That does not store the resource version: it is the key's revision.
+fn served(found: &Found, contents: &Contents<'_>) -> Result<Value, Exit> {
+    let mut object = decoded(&found.name, contents)?;
+    if let Some(metadata) = object.get_mut("metadata") {
+        set(metadata, "resourceVersion", &found.response.kvs[0].mod_revision.to_string());
+    }
+    Ok(object)
+}
+
+/// The object as `kubectl apply` accepts it.
+pub fn exported(name: &Name, contents: &Contents<'_>) -> Result<Value, Exit> {
+    let mut object = decoded(name, contents)?;
+    check_is_shown(contents)?;
+    let unknown = if is_protobuf(contents.bytes) { drop_unknown_fields(&mut object) } else { 0 };
+    if unknown > 0 {
+        print_warnings(&[format!(
+            "the export omits {unknown} fields of {name} that this release does not know; `get -o yaml` shows them"
+        )]);
+    }
+    export(&name.resource, &mut object);
+    Ok(object)
+}
+
+/// Fails for a Secret that may not be exported.
+pub fn check_is_shown(contents: &Contents<'_>) -> Result<(), Exit> {
+    if contents.is_hidden {
+        Err(Exit::error("an export would reveal the contents of a Secret: add --show-secrets"))
+    } else {
+        Ok(())
+    }
+}
+
+/// The object as it is stored.
+pub fn decoded(name: &Name, contents: &Contents<'_>) -> Result<Value, Exit> {
+    contents.object().map_err(|problem| Exit::error(format!("cannot decode {name}: {problem}")))
 }

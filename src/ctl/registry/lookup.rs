@@ -10,9 +10,6 @@ use super::source::{Keys, Source};
 use crate::ctl::Exit;
 use crate::pb::etcdserverpb::RangeResponse;
 
-/// The number of CustomResourceDefinitions per range request. One can take a megabyte.
-const DEFINITION_BATCH: i64 = 16;
-
 /// Returns the key prefix of the resource that kubectl would find for `word`.
 pub fn resource_path(source: &mut Source, word: &str, prefix: &str) -> Result<String, Exit> {
     let word = word.to_lowercase();
@@ -24,8 +21,7 @@ pub fn resource_path(source: &mut Source, word: &str, prefix: &str) -> Result<St
     if source.is_empty(&Keys::under(&guess)) != Ok(true) {
         return Ok(guess);
     }
-    let mut definitions = Keys::under(&names::path("customresourcedefinitions", prefix));
-    definitions.batch = DEFINITION_BATCH;
+    let definitions = Keys::under(&names::path("customresourcedefinitions", prefix)).of_large_values();
     let mut found = Vec::new();
     // A user who may not read the definitions can still use the guess.
     _ = source.list(&definitions, 0, &mut |write| {

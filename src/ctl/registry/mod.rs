@@ -1,9 +1,11 @@
-//! `registry ls|get|history|diff|watch|top`: inspects the objects that Kubernetes stores, and its writes.
+//! `registry ls|get|history|diff|watch|top|deleted|export`: inspects the objects that Kubernetes stores, and its writes.
 //!
 //! | Module | Job |
 //! |---|---|
 //! | [`args`] | Arguments and help |
 //! | [`get`], [`history`], [`diff`] | Those commands, and `watch`; `ls` and `top` are in this file |
+//! | [`deleted`], [`vanished`] | `deleted`: read the backups; follow each object through them |
+//! | [`namespace`] | `export`: collect and order the objects of a namespace |
 //! | [`source`], [`server`], [`replay`] | Read keys and their history from a server or a backup |
 //! | [`changes`] | Sum the writes of each object, or compare two stores |
 //! | [`names`], [`lookup`] | Map kubectl's names to keys |
@@ -16,6 +18,7 @@ mod args;
 mod changes;
 mod contents;
 pub mod decode;
+mod deleted;
 mod diff;
 mod export;
 mod fields;
@@ -23,12 +26,14 @@ mod get;
 mod history;
 mod lookup;
 mod names;
+mod namespace;
 mod object;
 pub mod render;
 mod replay;
 mod schema;
 mod server;
 mod source;
+mod vanished;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -40,7 +45,7 @@ use super::native::Run;
 use super::output::{Format, Output, Table};
 use super::{Exit, session};
 use crate::backup::{Identities, Selection};
-use crate::ctl::snapshot::{Named, read_identities};
+use crate::ctl::snapshot::{Named, print_warnings, read_identities};
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
 use contents::Contents;
@@ -57,6 +62,8 @@ impl Run for Registry {
             Subcommand::Diff(args) => diff::diff(&args, line),
             Subcommand::Watch(args) => diff::watch(&args, line),
             Subcommand::Top(args) => top(&args, line),
+            Subcommand::Deleted(args) => deleted::run(&args, line),
+            Subcommand::Export(args) => namespace::run(&args, line),
         }
     }
 }
@@ -114,6 +121,18 @@ impl View {
             true => Source::of_backup(&Named::new(self.backup.as_deref(), self.selection.clone(), line)?, self.identities()?),
             false => Source::of_server(line),
         }
+    }
+
+    /// The server to compare a saved state with. A named backup may be another cluster's, so it needs named endpoints.
+    fn present(&self, line: &CommandLine) -> Option<Source> {
+        if self.backup.is_some() && !session::names_endpoints(line) {
+            return None;
+        }
+        let connected = Source::of_server(line).and_then(|mut server| server.revision(&self.path).map(|_| server));
+        if let Err(exit) = &connected {
+            print_warnings(&[format!("cannot compare the backups with the running store: {}", exit.text)]);
+        }
+        connected.ok()
     }
 
     fn identities(&self) -> Result<&Identities, Exit> {

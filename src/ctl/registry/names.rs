@@ -66,6 +66,16 @@ impl Name {
         let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
         Some(Name { resource, namespace: namespace.to_owned(), name: name.to_owned() })
     }
+
+    /// Whether the object is an Event or a lease.
+    pub fn is_ephemeral(&self) -> bool {
+        matches!(self.resource.as_str(), "events" | "leases" | "masterleases" | "peerserverleases")
+    }
+
+    /// Whether the object is in `namespace`, or is that namespace.
+    pub fn belongs_to(&self, namespace: &str) -> bool {
+        self.namespace == namespace || self.resource == "namespaces" && self.name == namespace
+    }
 }
 
 fn strip_resource<'p>(path: &'p str, resource: &str) -> Option<&'p str> {

@@ -15,6 +15,8 @@ use crate::pb::mvccpb::KeyValue;
 
 /// The number of keys per range request.
 const BATCH: i64 = 500;
+/// The same where a value can take a megabyte.
+const LARGE_VALUE_BATCH: i64 = 16;
 
 /// The store that a command reads.
 pub enum Source {
@@ -27,7 +29,7 @@ pub struct Keys {
     start: Bytes,
     end: Bytes,
     /// The number of keys per range request.
-    pub batch: i64,
+    batch: i64,
 }
 
 impl Keys {
@@ -39,6 +41,11 @@ impl Keys {
     /// A single key.
     pub fn one(key: &str) -> Keys {
         Keys { end: format!("{key}\0").into(), ..Keys::under(key) }
+    }
+
+    /// Reads few keys per request, to bound the memory.
+    pub fn of_large_values(self) -> Keys {
+        Keys { batch: LARGE_VALUE_BATCH, ..self }
     }
 
     fn request(&self, revision: i64, limit: i64) -> RangeRequest {
@@ -63,6 +70,11 @@ pub struct Write {
 }
 
 impl Write {
+    /// The handle for loading this put again, at a `revision` that has it.
+    pub(super) fn handle(&self, revision: i64) -> Stored {
+        self.location.map_or_else(|| Stored::OnServer { key: self.kv.key.to_vec(), revision }, Stored::InFile)
+    }
+
     /// A write in a backup.
     pub(super) fn in_file(kv: KeyValue, location: Location) -> Write {
         Write { kv, location: Some(location), previous: None }

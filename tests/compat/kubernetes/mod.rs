@@ -16,6 +16,7 @@ mod runaway;
 mod scenario;
 mod switch;
 mod tutorial;
+mod undo;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -1,6 +1,7 @@
 //! The backup log in a directory, and restores that replay it.
 
 mod model;
+mod undo;
 
 use std::time::{Duration, SystemTime};
 

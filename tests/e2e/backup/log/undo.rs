@@ -1,0 +1,92 @@
+//! `registry deleted` and `registry export` on hand-made objects. The Kubernetes soak suite applies an export.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+fn store(server: &Server, path: &str, kind: &str, mut object: Value) {
+    object["apiVersion"] = "v1".into();
+    object["kind"] = kind.into();
+    object["metadata"]["name"] = path.rsplit('/').next().into();
+    server.client().call(&put(format!("/registry/{path}"), object.to_string()));
+}
+
+fn fill(server: &Server) {
+    let owned = json!({"metadata": {"ownerReferences": [{"controller": true}]}});
+    for (path, kind, object) in [
+        ("namespaces/shop", "Namespace", json!({})),
+        ("example.com/carts/shop/a", "Cart", json!({})),
+        ("apiextensions.k8s.io/customresourcedefinitions/carts.example.com", "CustomResourceDefinition", json!({})),
+        (
+            "persistentvolumes/disk",
+            "PersistentVolume",
+            json!({"spec": {"claimRef": {"namespace": "shop", "uid": "1"}}, "status": {"phase": "Released"}}),
+        ),
+        ("persistentvolumes/other", "PersistentVolume", json!({})),
+        ("persistentvolumeclaims/shop/a", "PersistentVolumeClaim", json!({"spec": {"volumeName": "disk"}})),
+        ("services/specs/shop/a", "Service", json!({"spec": {"selector": {"a": "b"}}})),
+        ("services/endpoints/shop/a", "Endpoints", json!({})),
+        ("secrets/shop/a", "Secret", owned.clone()),
+        ("pods/shop/a", "Pod", owned),
+        ("pods/shop2/a", "Pod", json!({})),
+        ("jobs/shop/a", "Job", json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}})),
+        ("events/shop/a", "Event", json!({})),
+    ] {
+        store(server, path, kind, object);
+    }
+}
+
+fn kinds(export: &Output) -> String {
+    Vec::from_iter(export.text().lines().filter_map(|line| line.strip_prefix("kind: "))).join(" ")
+}
+
+/// The name and the revision in each row.
+fn rows(listing: &Output) -> Vec<String> {
+    listing.success().lines().skip(1).map(|row| Vec::from_iter(row.split_whitespace().skip(1)).join(" ")).collect()
+}
+
+#[test]
+fn deleted_namespace_is_found_and_exported_after_a_compaction() {
+    let dir = TempDir::new().unwrap();
+    let server = start(dir.path(), &[]);
+    let registry =
+        |line: &str| bramble(&Vec::from_iter(["registry", "--backup", text(dir.path())].into_iter().chain(line.split(' '))));
+    fill(&server);
+    store(&server, "namespaces/shop", "Namespace", json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
+    for path in ["secrets/shop/a", "events/shop/a", "namespaces/shop", "pods/shop2/a"] {
+        server.client().call(&delete(format!("/registry/{path}")));
+    }
+    put_and_wait(&server, "later");
+    server.client().call(&compact(21));
+    request(&server).unwrap();
+
+    assert_eq!(rows(&registry("deleted -n shop")), ["namespaces/shop 15", "secrets/shop/a 16"]);
+    assert_eq!(rows(&registry("deleted --since 19")), ["pods/shop2/a 19"]);
+    assert_eq!(kinds(&registry("get pod shop2/a --export --at 19")), "Pod");
+    let refused = registry("export -n shop --at 15");
+    refused.failure(1, "--show-secrets");
+    assert_eq!(refused.text(), "");
+    let export = "export -n shop --show-secrets --at";
+    let all = "Namespace CustomResourceDefinition PersistentVolume Secret PersistentVolumeClaim Service Cart";
+    assert_eq!(kinds(&registry(&format!("{export} 15"))), all);
+    let compared = registry(&format!("{export} 15 --endpoints {}", server.url()));
+    assert_eq!(kinds(&compared), all.replace(" CustomResourceDefinition", ""));
+    assert!(compared.success().contains("uid: null") && compared.stderr.contains("not in a backup"));
+    assert!(registry(&format!("{export} 17")).stderr.contains("already being deleted"));
+    registry(&format!("{export} 2")).failure(1, "has no namespace shop");
+    registry("export").failure(128, "needs -n");
+    server.client().call(&put("/registry/secrets/shop/b", "k8s:enc:aescbc:v1:key:0123"));
+    put_and_wait(&server, "encrypted");
+    registry("export -n shop").failure(1, "the export lacks 1 objects");
+}
+
+#[test]
+fn deletion_after_the_last_backup_is_found_without_a_log() {
+    let dir = TempDir::new().unwrap();
+    let server = start(dir.path(), &["--backup-log-interval=0"]);
+    fill(&server);
+    request(&server).unwrap();
+    server.client().call(&delete("/registry/secrets/shop/a"));
+    let listing = bramble(&["registry", "deleted", "--backup", text(dir.path()), "--endpoints", &server.url()]);
+    assert_eq!(rows(&listing), ["secrets/shop/a 15"]);
+}
