@@ -224,23 +224,28 @@ impl BackupJob {
         Ok(())
     }
 
-    /// Deletes older backups if the next one fits only then. The newest stays, and must first prove intact.
+    /// Deletes older backups if the next one fits only then. The newest intact one stays, with any after it.
     ///
     /// Fails if the next one would not fit, because the attempt would only wear the card.
     fn make_room(&mut self, survey: &mut Survey, store_bytes: u64) -> Result<(), Fault> {
         let Some(newest) = survey.newest() else { return survey.reserve.check(0) };
-        let older: Vec<BackupFile> = retention::by_expendability(&survey.chains.own).into_iter().cloned().collect();
         let record = self.ledger.last.as_ref().filter(|last| last.name == newest.name);
         let expected = expected_bytes(newest.bytes, record.and_then(|record| record.store_bytes), store_bytes);
         // An estimate that was too low would otherwise be repeated for ever.
         let needed = if std::mem::take(&mut self.has_outgrown_estimate) { store_bytes } else { expected };
         let wanted = needed + self.settings.log_interval.map_or(0, |_| 2 * log_headroom(expected));
+        if survey.reserve.shortfall(wanted) == 0 {
+            return Ok(());
+        }
+        let good = survey.chains.own.iter().rposition(|chain| self.is_intact(&chain.full)).unwrap_or(0);
+        let older: Vec<BackupFile> = retention::by_expendability(&survey.chains.own[..=good]).into_iter().cloned().collect();
         let log_bytes = |backup| Chain::list(&self.transfer.destination, backup).map_or(0, |chain| chain.log_bytes());
-        if survey.reserve.shortfall(wanted) > 0
-            && survey.reserve.shortfall(expected) < older.iter().map(|backup| backup.bytes + log_bytes(backup)).sum::<u64>()
-            && self.is_intact(newest, record)
-        {
-            for old in older.iter().take_while(|_| survey.reserve.shortfall(wanted) > 0) {
+        if survey.reserve.shortfall(expected) < older.iter().map(|backup| backup.bytes + log_bytes(backup)).sum::<u64>() {
+            for old in &older {
+                // The oldest keeps the span, which is worth more than the log's headroom.
+                if survey.reserve.shortfall(if Some(old) == older.last() { needed } else { wanted }) == 0 {
+                    break;
+                }
                 log::warn!(path:% = self.transfer.destination.locate(&old.name); "deleting an old backup to make room for a new one");
                 self.remove(old)?;
                 survey.chains.own.retain(|chain| chain.full != *old);
@@ -249,15 +254,12 @@ impl BackupJob {
         survey.reserve.check(expected)
     }
 
-    /// An interrupted attempt, or a restore at startup, leaves the newest backup without a record.
-    fn is_intact(&self, backup: &BackupFile, record: Option<&Written>) -> bool {
-        match record {
-            Some(record) => self.transfer.check(&record.name, &record.file).is_ok(),
-            None => self
-                .transfer
-                .destination
-                .open(&backup.name)
-                .is_ok_and(|file| verify_gzip(file, &|_| self.transfer.watchdog.note_progress()).is_ok()),
+    /// An encrypted backup can be checked only against a recorded digest.
+    fn is_intact(&self, backup: &BackupFile) -> bool {
+        let Transfer { destination, watchdog } = &self.transfer;
+        match self.ledger.file_digest(backup) {
+            Some(digest) => self.transfer.check(&backup.name, digest).is_ok(),
+            None => destination.open(&backup.name).is_ok_and(|file| verify_gzip(file, &|_| watchdog.note_progress()).is_ok()),
         }
     }
 
@@ -300,19 +302,13 @@ impl BackupJob {
             bytes: Some(encoded.bytes),
             destination: Some(self.transfer.destination.to_string()),
         };
-        let previous = self.ledger.last.clone();
         self.ledger.add(
             written,
             lineage.clone(),
             &Vec::from_iter(survey.chains.own.iter().map(|chain| chain.full.name.as_str())),
         );
         self.ledger.save();
-        let committed = self.transfer.commit(&backup.name, encoded);
-        // An upload may have arrived all the same. A file has not, and making room needs the record of the previous one.
-        if committed.is_err() && !self.transfer.destination.is_remote() {
-            self.ledger.update(|ledger| ledger.last = previous);
-        }
-        committed?;
+        self.transfer.commit(&backup.name, encoded)?;
         self.set_anchor(anchor);
         self.ledger.end_upload(&backup.name);
         log::info!(path:% = self.transfer.destination.locate(&backup.name), revision; "saved a backup");

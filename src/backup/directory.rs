@@ -97,7 +97,8 @@ impl Reserve {
     pub fn check(&self, bytes: u64) -> Result<(), Fault> {
         match &self.0 {
             Some((dir, 0)) if self.shortfall(bytes) > 0 => Err(Fault::new(format!(
-                "cannot write a backup to {}: no space left for about {}. Free some space, or use a larger disk",
+                "cannot write a backup to {}: no space left for about {}. Remove the backups of earlier \
+                 histories or other files, or use a larger disk",
                 dir.display(),
                 format_bytes(bytes)
             ))),

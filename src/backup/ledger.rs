@@ -33,6 +33,9 @@ pub struct Ledger {
     names: Vec<String>,
     /// The backup that was written last.
     pub last: Option<Written>,
+    /// The name and the digest of the backup before it, in case the last never arrives or is damaged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    previous_file: Option<(String, String)>,
     /// A multipart upload that may be neither complete nor aborted.
     upload: Option<OpenUpload>,
     /// The origin of the next history that this store begins.
@@ -121,6 +124,13 @@ impl Ledger {
         self.lineages.get(&backup.name)
     }
 
+    /// The digest of the stored bytes of `backup`, if it is one of the last two.
+    pub fn file_digest(&self, backup: &BackupFile) -> Option<&str> {
+        let last = self.last.iter().map(|last| (&last.name, &last.file));
+        let mut known = last.chain(self.previous_file.iter().map(|(name, digest)| (name, digest)));
+        known.find(|(name, _)| **name == backup.name).map(|(_, digest)| digest.as_str())
+    }
+
     /// The backup that was written last, to any destination.
     pub fn last_file(&self) -> Option<BackupFile> {
         BackupFile::parse(self.names.last()?, 0)
@@ -187,7 +197,14 @@ impl Ledger {
 
     /// Adds a backup. `present` are the names of this store's others in the destination.
     pub fn add(&mut self, written: Written, lineage: Lineage, present: &[&str]) {
-        self.origin = Some(self.origin());
+        let has_just_joined = self.last.is_none() && matches!(lineage.origin, Origin::Replicated { .. });
+        self.origin = Some(if has_just_joined { lineage.origin.clone() } else { self.origin() });
+        self.previous_file = self
+            .last
+            .take()
+            .filter(|last| present.contains(&last.name.as_str()))
+            .map(|last| (last.name, last.file))
+            .or(self.previous_file.take());
         let mut excess = self.names.len().saturating_sub(present.len() + MAX_ABSENT);
         self.names.retain(|name| {
             let is_dropped = excess > 0 && !present.contains(&name.as_str());
@@ -233,7 +250,8 @@ mod tests {
     );
     const WITH_LINEAGE: &str = concat!(
         r#"{"version":1,"names":["pi-000001-19700101T000000Z-rev50.db.gz"],"last":{"name":"n","file":"f","snapshot":"s","#,
-        r#""encoding":"e","bytes":9,"destination":"/mnt"},"upload":null,"origin":{"reverted":{"revision":7,"left":"n"}},"#,
+        r#""encoding":"e","bytes":9,"destination":"/mnt"},"previous_file":["p","d"],"upload":null,"#,
+        r#""origin":{"reverted":{"revision":7,"left":"n"}},"#,
         r#""lineages":{"pi-000001-19700101T000000Z-rev50.db.gz":{"version":1,"store":7,"origin":"fresh","began":0,"earlier":{},"#,
         r#""continues":50,"follows":0,"is_scheduled":true,"is_empty":false}},"skips":[{"from":60,"to":70,"is_deliberate":false}]}"#
     );

@@ -83,8 +83,10 @@ impl Schedule {
         let mut retry = FIRST_RETRY;
         let mut is_resumed = false;
         loop {
-            // A log bridges any gap in the WAL, and a failing destination keeps its backoff.
-            let watches_anchor = !self.has_log && retry == FIRST_RETRY;
+            // A log bridges any gap in the WAL, and a failing destination keeps its backoff. A backup that could not
+            // move the anchor is not repeated.
+            let is_stuck = delay == self.interval && member.is_anchor_expiring();
+            let watches_anchor = !self.has_log && retry == FIRST_RETRY && !is_stuck;
             self.wait(delay.min(self.interval), &|| watches_anchor && member.is_anchor_expiring());
             let result = if is_resumed || self.is_requested { self.back_up(&mut job) } else { self.resume(&mut job) };
             is_resumed |= result.is_ok();

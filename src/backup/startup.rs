@@ -63,7 +63,7 @@ impl<'a> OwnBackups<'a> {
         match gzip::is_of_single_member(self.destination.open(&file.name)?) {
             Ok(true) => Ok(()),
             Ok(false) => Err(Fault::new(format!("{location} is the backup of a cluster, or of a release before 0.4"))),
-            Err(error) => Err(Fault::new(format!("cannot read {location}: {error}"))),
+            Err(error) => Err(Fault::new(format!("{location} is truncated or unreadable: {error}"))),
         }
     }
 }

@@ -7,6 +7,8 @@ use super::changes::Chain;
 use super::ledger::Ledger;
 use super::lineage::{Lineage, MAX_EARLIER, Origin, VERSION};
 use super::names::{BackupFile, MAX_CLOCK_LAG_SECS, next_sequence, unix_secs};
+use crate::host::MIN_VALID_UNIX_TIME;
+use crate::server::MAX_UNSYNCED;
 
 /// The facts about a store that [`Succession::claim`] compares with its backups.
 pub struct Standing<'a> {
@@ -74,16 +76,17 @@ impl Succession {
         let last = self.others.last().into_iter().chain(previous).map(|chain| chain.full.clone()).max();
         let sequence = next_sequence(previous.map(|chain| &chain.full), last.as_slice());
         let now = unix_secs(state.now);
-        let preceding = if previous.is_some() { &self.own } else { &self.others };
-        let dates = preceding.iter().flat_map(Chain::states).map(|state| unix_secs(state.time));
-        let dates = dates.chain(recorded.map(|lineage| lineage.follows));
-        let follows = dates.filter(|date| *date <= now + MAX_CLOCK_LAG_SECS).max().unwrap_or(0);
-        let history = recorded.cloned().unwrap_or_else(|| self.begin_history(ledger, state, now.max(follows)));
         // A clock that is unset or behind must not use up the places, nor keep them from rotating.
         let is_due = |last: &Chain| {
-            state.waited >= state.interval || now.saturating_sub(unix_secs(last.full.time)) >= state.interval.as_secs()
+            let date = unix_secs(last.full.time).max(last.lineage.as_ref().map_or(0, |lineage| lineage.follows));
+            state.waited >= state.interval || now.saturating_sub(date) >= state.interval.as_secs()
         };
         let is_scheduled = self.own.iter().rfind(|chain| chain.is_scheduled()).is_none_or(is_due);
+        let preceding = if previous.is_some() { &self.own } else { &self.others };
+        // Early chains may be thinned out, and their dates with them.
+        let inherited = recorded.filter(|_| !is_scheduled).map_or(0, |lineage| lineage.follows);
+        let follows = latest_date(preceding, now).max(inherited);
+        let history = recorded.cloned().unwrap_or_else(|| self.begin_history(ledger, state, now.max(follows)));
         let continues = ledger.skips.first().map_or(state.revision, |skip| skip.from);
         (sequence, Lineage { continues, follows, is_scheduled, is_empty: state.is_empty, ..history })
     }
@@ -97,7 +100,8 @@ impl Succession {
         let earlier = earlier.into_iter().rev().take(MAX_EARLIER).collect();
         let (origin, began) = match self.own.first() {
             Some(oldest) => (Origin::Unrecorded, unix_secs(oldest.full.time)),
-            None if state.has_peers => (Origin::Replicated { revision: state.revision }, began),
+            // Only a store that has just got its state. A cluster that began afresh may have overtaken the lost one since.
+            None if state.has_peers && ledger.last.is_none() => (Origin::Replicated { revision: state.revision }, began),
             None => (ledger.origin(), began),
         };
         Lineage {
@@ -112,6 +116,15 @@ impl Succession {
             is_empty: false,
         }
     }
+}
+
+/// The latest date in `chains`, apart from those far beyond both the clock and most others. A new card's clock may be years behind.
+fn latest_date(chains: &[Chain], now: u64) -> u64 {
+    let dates = chains.iter().flat_map(Chain::states).map(|state| unix_secs(state.time));
+    let mut dates = Vec::from_iter(dates.filter(|date| *date >= MIN_VALID_UNIX_TIME.as_secs()));
+    dates.sort_unstable();
+    let horizon = dates.get(dates.len().saturating_sub(1) / 2).map_or(now, |median| now.max(*median)) + MAX_CLOCK_LAG_SECS;
+    dates.into_iter().rfind(|date| *date <= horizon).unwrap_or(0)
 }
 
 /// The store's new origin, if its history in the destination has writes that the store lacks.
@@ -132,7 +145,7 @@ fn reversion(ledger: &Ledger, all: &[Chain], store: &Standing<'_>) -> Option<Ori
     let is_expected = skip.zip(store.relaxed).is_some_and(|(skip, relaxed)| {
         let lost: Vec<u64> =
             newest.states().filter(|state| state.revision > skip.from).map(|state| unix_secs(state.time)).collect();
-        lost.iter().all(|time| time.abs_diff(lost[0]) <= relaxed.as_secs() + 1)
+        highest - skip.from <= MAX_UNSYNCED.into() && lost.iter().all(|time| time.abs_diff(lost[0]) <= relaxed.as_secs() + 1)
     });
     let is_behind =
         is_continued || present.is_some() && (store.has_diverged || store.revision < highest || skip.is_some() && !is_expected);

@@ -88,6 +88,7 @@ pub use state::membership::{Change, Member, cluster_id, member_id};
 pub(crate) use state::skip::{MAX_SKIPS, Skip};
 pub(crate) use state::tables::Tables;
 pub(crate) use storage::anchor::Anchor;
+pub(crate) use storage::relaxed::MAX_UNSYNCED;
 pub(crate) use storage::restore_revision::{DatedRevision, RESTORE_MARGIN, record_restore};
 pub use storage::snapshot::{SnapshotReader, SnapshotReceiver};
 pub(crate) use waiting::{WaitState, WaitStatus};

@@ -297,7 +297,6 @@ impl World {
         }
     }
 
-    /// Only a history's first backup can take a place under a wrong clock, and it is the first to expire.
     fn check_span(&self) {
         let line = || self.saved.iter().filter(|saved| saved.line == self.card.line);
         let promised = line().next().unwrap().time.max(self.now - (RETENTION as u64 - 1) * INTERVAL);

@@ -149,10 +149,14 @@ fn hung_destination_blocks_neither_requests_nor_shutdown() {
     let mut server = start(dir.path());
     server.client().call(&put("a", "1"));
     wait_until_current(&server);
-    // Opening a FIFO blocks like a dead network mount.
+    server.terminate();
+    // Opening a FIFO blocks like a dead network mount. Its size must not give it away first.
+    let ledger = server.data_dir().join("member/backups.json");
+    fs::write(&ledger, fs::read_to_string(&ledger).unwrap().replace(r#""bytes""#, r#""ignored""#)).unwrap();
     let fifo = dir.path().join("fifo");
     run(Path::new("mkfifo"), &[text(&fifo)]).success();
     fs::rename(fifo, &files(dir.path())[0]).unwrap();
+    server.restart();
     assert_failing_but_serving(&server, "has not responded");
     assert!(request(&server).unwrap_err().contains("has not responded"));
     assert_eq!(server.terminate().code(), None, "it ends by the signal");
@@ -334,8 +338,9 @@ fn system_old_backups_make_room_but_the_last_good_one_stays() {
     let client = server.client();
     let mut random = crate::support::random::Random::from_seed(1);
     let mut grow = |name| client.call(&put(name, (0..1_000_000).map(|_| random.next() as u8).collect::<Vec<u8>>()));
+    request(&server).unwrap();
     grow("key1");
-    take_backups(&server, 3);
+    take_backups(&server, 2);
     let filler = fs::File::create(volume.path().join("filler")).unwrap();
     let leave_half_a_megabyte = || {
         filler.set_len(0).unwrap();
