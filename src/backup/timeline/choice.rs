@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::time::SystemTime;
 
 use super::at::At;
-use super::dates::Located;
+use super::dates::{Located, USUAL_MISS};
 use super::guess;
 use super::history::History;
 use crate::backup::changes::{Chain, Stop};
-use crate::backup::names::{BackupFile, describe_state, unix_secs};
+use crate::backup::names::{BackupFile, describe_state, is_far_behind, unix_secs};
 use crate::config::Config;
 
 /// The operator's flags. The default selects the newest state.
@@ -91,10 +91,16 @@ pub fn choose<'t>(chains: &'t [Chain], selection: &Selection, asker: &Asker, now
         earliest = earliest.or(candidates.last().or(histories.first()).map(|history| history.oldest()));
         options.extend(candidates.iter().rev().filter_map(|history| within(*history, &histories, selection.at, now)));
     }
-    if is_ambiguous && !options.is_empty() {
+    if is_ambiguous && !options.is_empty() || contradict_each_other(&options) {
         return Answer::Ambiguous(options);
     }
     // The members of one cluster have had the same writes.
+    if let Some(At::Time(time)) = selection.at {
+        // Their clocks may differ, so of those that come near the time, the most cautious one counts.
+        let near = options.iter().map(Choice::end).filter(|end| unix_secs(end.time) + USUAL_MISS.as_secs() >= unix_secs(time));
+        let limit = near.map(|end| end.revision).min().unwrap_or(i64::MAX);
+        options.retain(|option| option.end().revision <= limit);
+    }
     options.sort_by_cached_key(|option| Reverse(option.end().revision));
     let mut options = options.into_iter();
     if let Some(mut best) = options.next() {
@@ -112,6 +118,13 @@ pub fn choose<'t>(chains: &'t [Chain], selection: &Selection, asker: &Asker, now
         }
         None => "it has no such scheduled backup".to_owned(),
     })
+}
+
+/// Whether one member has saved a much lower revision long after another, as in a cluster that was set up anew.
+fn contradict_each_other(options: &[Choice<'_>]) -> bool {
+    let ends = Vec::from_iter(options.iter().map(Choice::end));
+    let is_later = |one: &BackupFile, other: &BackupFile| unix_secs(one.time) > unix_secs(other.time) + USUAL_MISS.as_secs();
+    ends.iter().any(|one| ends.iter().any(|other| is_later(one, other) && is_far_behind(one.revision, other.revision)))
 }
 
 /// The members whose backups could be meant, and whether they are known to form one cluster.
@@ -168,10 +181,7 @@ fn preferring<'t>(mut histories: Vec<History<'t>>, is_preferred: &dyn Fn(History
 fn within<'t>(history: History<'t>, all: &[History<'t>], at: Option<At>, now: SystemTime) -> Option<Choice<'t>> {
     let mut warnings = Vec::new();
     let replays: Vec<(&Chain, Stop)> = match at {
-        None => {
-            let replaced = all.iter().filter(|earlier| history.replaces(**earlier)).flat_map(|earlier| earlier.0);
-            history.0.iter().chain(replaced).map(|chain| (chain, Stop::End)).collect()
-        }
+        None => history.0.iter().map(|chain| (chain, Stop::End)).collect(),
         Some(At::Revision(revision)) => history
             .0
             .iter()

@@ -3,13 +3,16 @@
 //! Revisions give the true order of the states. A board without a clock boots with an old time, so a state that is dated before its
 //! predecessor may be much younger than it seems, and is never the answer for a time.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::guess::ROUNDING_SECS;
 use super::history::History;
 use crate::backup::changes::{Chain, SavedState, Stop};
 use crate::backup::names::{MAX_CLOCK_LAG_SECS, unix_secs};
 use crate::host::MIN_VALID_UNIX_TIME;
+
+/// A log with its usual interval reaches a moment to within this much, if the store has had any write.
+pub const USUAL_MISS: Duration = Duration::from_secs(180);
 
 /// Orders the states of a history: by revision, chain and piece. A log continues while the next full backup is written.
 type Position = (i64, u64, u32);

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use super::at::At;
 use super::choice::{Answer, Asker, Choice, Selection, choose};
+use super::dates::USUAL_MISS;
 use super::guess::ROUNDING_SECS;
 use crate::backup::changes::{Chain, Replayed, open_full};
 use crate::backup::destination::Destination;
@@ -18,9 +19,6 @@ use crate::backup::{Progress, gzip};
 use crate::error::Fault;
 use crate::host;
 use crate::time_text::span_with_min_count;
-
-/// A log with its usual interval reaches a moment to within this much, if the store has had any write.
-const USUAL_MISS: Duration = Duration::from_secs(180);
 
 /// The scheduled backups in a destination.
 pub struct Timeline {
@@ -42,14 +40,16 @@ impl Timeline {
     pub fn list(destination: &Destination, member: Option<&str>, identities: &Identities) -> Result<Timeline, Fault> {
         let is_wanted = |full: &BackupFile| member.is_none_or(|name| full.member == name || full.is_of(name));
         let list = |full: &BackupFile| if is_wanted(full) { Chain::list(destination, full) } else { Ok(Chain::of(full.clone())) };
-        let with_lineage = |chain: Result<Chain, Fault>| {
-            let chain = chain?;
-            let lineage = if is_wanted(&chain.full) { read_lineage(destination, &chain.full, identities)? } else { None };
-            Ok(Chain { lineage, ..chain })
-        };
-        let chains = prefetch(destination, &destination.backups()?, &list, |chains| {
-            chains.map(with_lineage).collect::<Result<_, Fault>>()
-        })?;
+        let mut chains = prefetch(destination, &destination.backups()?, &list, |chains| chains.collect::<Result<Vec<_>, _>>())?;
+        for member in chains.chunk_by_mut(|a, b| a.full.member == b.full.member).filter(|member| is_wanted(&member[0].full)) {
+            for (newer, chain) in member.iter_mut().rev().enumerate() {
+                chain.lineage = match read_lineage(destination, &chain.full, identities) {
+                    // A failed download may pass, and the answer depends on this record. Older backups may be in an archive.
+                    Err(fault) if newer == 0 && destination.is_remote() => return Err(fault),
+                    read => read.unwrap_or_default(),
+                };
+            }
+        }
         Ok(Timeline { destination: destination.clone(), chains })
     }
 
@@ -137,20 +137,14 @@ fn unusual_miss(at: At, chain: &Chain, reached: Option<SystemTime>) -> Option<St
         .then(|| format!("the nearest saved state is {span} older than requested{cause}. Any writes in that time are left out"))
 }
 
-/// A backup that is damaged, unreadable or encrypted to another key has no lineage. A failed download is an error, because it may pass.
+/// A backup that is damaged, or encrypted to another key, has no lineage.
 fn read_lineage(destination: &Destination, full: &BackupFile, identities: &Identities) -> Result<Option<Lineage>, Fault> {
-    let read = || {
-        let mut file = WatchedReader { reader: &mut destination.open(&full.name)?, failure: None };
-        let head = read_head(&mut file).unwrap_or_default();
-        let mut source = head.as_slice().chain(&mut file as &mut dyn Read);
-        let lineage = match head.starts_with(encryption::MAGIC) {
-            true => {
-                identities.decrypt(&head, BufReader::new(source)).ok().and_then(|mut plaintext| gzip::lineage(&mut plaintext))
-            }
-            false => gzip::lineage(&mut source),
-        };
-        file.failure
-            .map_or(Ok(lineage), |fault| Err(Fault::new(format!("cannot read {}: {fault}", destination.locate(&full.name)))))
+    let mut file = WatchedReader { reader: &mut destination.open(&full.name)?, failure: None };
+    let head = read_head(&mut file).unwrap_or_default();
+    let mut source = head.as_slice().chain(&mut file as &mut dyn Read);
+    let lineage = match head.starts_with(encryption::MAGIC) {
+        true => identities.decrypt(&head, BufReader::new(source)).ok().and_then(|mut plaintext| gzip::lineage(&mut plaintext)),
+        false => gzip::lineage(&mut source),
     };
-    read().or_else(|fault| if destination.is_remote() { Err(fault) } else { Ok(None) })
+    file.failure.map_or(Ok(lineage), |fault| Err(Fault::new(format!("cannot read {}: {fault}", destination.locate(&full.name)))))
 }

@@ -283,7 +283,9 @@ impl World {
             .rfind(|saved| saved.line == moment.line && saved.time <= moment.time && saved.is_clock_right && self.is_kept(saved));
         assert!(!is_question, "one store ran at a time");
         assert!(states.iter().all(|state| state.time <= moment.time), "a later write is included");
-        if moment.is_clock_right {
+        // If the next store began under a wrong clock and those backups have expired, it may have been running by then.
+        let is_last = self.saved.iter().all(|saved| saved.line != moment.line || saved.time <= moment.time);
+        if moment.is_clock_right && !(is_last && moment.line != self.card.line && states.is_empty()) {
             assert_eq!(
                 states.first().map(|state| (state.line, state.revision)),
                 nearest.map(|state| (state.line, state.revision))
@@ -355,7 +357,8 @@ fn older_backups_are_chosen_only_if_they_seem_to_continue_the_others() {
 fn other_members_are_not_guessed_between() {
     let own = ("pi1", 1, 10, 5, 3);
     let other = |sequence, day| ("lab", sequence, day, 80_000, 1000);
-    assert_eq!(guessed(&[own, ("pi2", 1, 4, 11, 3)]), "pi2-1");
+    assert_eq!(guessed(&[own, ("pi2", 1, 4, 6, 3)]), "pi2-1");
+    assert_eq!(guessed(&[own, ("pi2", 1, 4, 80_000, 3)]), "question");
     assert_eq!(guessed(&[other(1, 9)]), "lab-1");
     assert_eq!(guessed(&[other(1, 9), ("shop", 1, 9, 5, 3)]), "question");
     assert_eq!(guessed(&[other(1, 9), other(2, 11), own]), "pi1-1");

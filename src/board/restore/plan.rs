@@ -84,7 +84,12 @@ impl Plan {
                 Some(Plan { file: Some(file), ..Plan::of_backup(*checked, &location, request.moment()) })
             }
             Found::Store => Plan::present_store(histories.present, service)?,
-            Found::Nothing => return Err(no_backup(destination, histories.present, request)),
+            Found::Nothing => {
+                for line in histories.alternatives(None, request) {
+                    println_escaped!("{line}");
+                }
+                return Err(no_backup(destination, histories.present, request));
+            }
         };
         let Some(mut plan) = plan else {
             for line in histories.alternatives(None, request) {

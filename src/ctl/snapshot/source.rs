@@ -1,6 +1,5 @@
 //! The argument and the flags with which a command names a saved state.
 
-use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 use super::print_warnings;
@@ -54,8 +53,8 @@ impl Named {
         let usage = format!("snapshot {command} requires exactly one argument");
         match &line.args[..] {
             [place] => Named::new(Some(place), selection, line),
-            // In a script for etcdutl, a missing argument is an unset variable, and a success would vouch for the wrong backup.
-            [] if selection != Selection::default() || std::io::stdin().is_terminal() => {
+            // In a script for etcdutl, a missing argument is an unset variable, and must not create a store.
+            [] if selection != Selection::default() || command != "restore" => {
                 Named::new(None, selection, line).map_err(|exit| Exit::bad_args(format!("{usage}: {}", exit.text)))
             }
             _ => Err(Exit::bad_args(usage)),
