@@ -30,7 +30,7 @@ mod text;
 
 use super::backup::Resumption;
 use super::service::Service;
-use crate::backup::{BackupFile, Identities, Staging, Timeline, scratch_dir};
+use crate::backup::{BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Consent, Exit, confirm};
 use journal::Journal;
@@ -54,7 +54,14 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
     let journal = Journal::read();
     // If the store were read first, a running member's own log could seem newer than it.
     let timeline = source.destination().map(|destination| Timeline::list(destination, None, &reader.identities)).transpose();
-    let (mut present, ledger) = Present::inspect(&service.config, reader)?;
+    let (mut present, ledger) = match Present::inspect(&service.config, reader) {
+        // The operator has chosen the state, and the present store is only moved aside.
+        Err(exit) if matches!(source, Source::File(..)) || request.history.is_some() || request.at.is_some() => {
+            println_escaped!("Warning: {}.", exit.text);
+            (Present::Unreadable("it could not be inspected".into()), Ledger::default())
+        }
+        inspected => inspected?,
+    };
     if request.selection().is_empty() {
         present = present.or_rolled_forward(&source, &service.config, reader)?;
     }

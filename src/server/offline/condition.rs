@@ -27,6 +27,9 @@ impl StoppedMember {
             }),
             verified => verified.map(Condition::Intact),
         };
-        read.or_else(|fault| if fault.is_from_disk() { Ok(Condition::Lost(fault)) } else { Err(fault) })
+        // Only scratch files are written, and their disk may be another.
+        read.or_else(|fault| {
+            if fault.is_from_disk() && fault.errno() != Some(libc::EROFS) { Ok(Condition::Lost(fault)) } else { Err(fault) }
+        })
     }
 }
