@@ -119,7 +119,7 @@ fn add_chain(
 
 /// Adds the deletions that no backup has yet.
 fn add_present(objects: &mut Objects, view: &View, line: &CommandLine) -> Result<(), Exit> {
-    let Some(mut server) = view.present(line) else { return Ok(()) };
+    let Some(mut server) = view.present(line)? else { return Ok(()) };
     server.list(&Keys::under(&view.path).of_large_values(), 0, &mut |write| {
         if selected(view, &write.kv.key).is_some() {
             objects.add(&write.kv.key, 0, Row::Put, i64::MAX);

@@ -45,7 +45,7 @@ use super::native::Run;
 use super::output::{Format, Output, Table};
 use super::{Exit, session};
 use crate::backup::{Identities, Selection};
-use crate::ctl::snapshot::{Named, print_warnings, read_identities};
+use crate::ctl::snapshot::{Named, read_identities};
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
 use contents::Contents;
@@ -124,15 +124,17 @@ impl View {
     }
 
     /// The server to compare a saved state with. A named backup may be another cluster's, so it needs named endpoints.
-    fn present(&self, line: &CommandLine) -> Option<Source> {
+    fn present(&self, line: &CommandLine) -> Result<Option<Source>, Exit> {
         if self.backup.is_some() && !session::names_endpoints(line) {
-            return None;
+            return Ok(None);
         }
-        let connected = Source::of_server(line).and_then(|mut server| server.revision(&self.path).map(|_| server));
-        if let Err(exit) = &connected {
-            print_warnings(&[format!("cannot compare the backups with the running store: {}", exit.text)]);
-        }
-        connected.ok()
+        let connected = Source::of_server(line).and_then(|mut server| server.revision(&self.path).map(|_| Some(server)));
+        connected.map_err(|exit| {
+            Exit::error(format!(
+                "cannot compare the backups with the running store: {}. To read them alone, name only --backup",
+                exit.text
+            ))
+        })
     }
 
     fn identities(&self) -> Result<&Identities, Exit> {

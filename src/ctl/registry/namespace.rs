@@ -24,6 +24,8 @@ use crate::pb::mvccpb::KeyValue;
 
 const DEFINITIONS: &str = "customresourcedefinitions";
 const VOLUMES: &str = "persistentvolumes";
+/// `kubectl apply` copies an object into its annotations, which may have 256 KiB in all.
+const MAX_APPLIED_BYTES: usize = 250 << 10;
 
 /// The objects to print. Their values stay in the source until then.
 #[derive(Default)]
@@ -49,7 +51,7 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
     }
     let mut source = view.open(line, None)?;
     let inventory = Inventory::take(&mut source, &view)?;
-    let mut present = if view.is_saved() && !inventory.needed.is_empty() { view.present(line) } else { None };
+    let mut present = if view.is_saved() && !inventory.needed.is_empty() { view.present(line)? } else { None };
     let mut objects = Vec::from_iter(&inventory.objects);
     objects.sort_by_cached_key(|(name, _)| rank(&name.resource));
     let mut notes = BTreeSet::new();
@@ -65,6 +67,9 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
             None => Some(exported(name, &Contents::read(name, &source.load([stored].into_iter())?[0], view.show_secrets))?),
         };
         if let Some(object) = object {
+            if render::compact(&object).len() > MAX_APPLIED_BYTES {
+                notes.insert("An object is too large for kubectl's annotation. If kubectl refuses it, add --server-side.");
+            }
             out.line("---");
             render::yaml(&object, &mut |line| out.line(line));
             out.flush()?;
