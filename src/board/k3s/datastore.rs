@@ -11,7 +11,7 @@ use crate::error::Fault;
 /// The endpoint that selects SQLite at its default path, also with `cluster-init`.
 pub const SQLITE_ENDPOINT: &str = "sqlite://";
 /// Settings that make this server a part of a larger control plane, or that replace its data at the next start.
-const UNSUPPORTED_SETTINGS: [&str; 4] = ["server", "disable-etcd", "disable-apiserver", "cluster-reset"];
+const UNSUPPORTED_SETTINGS: [&str; 3] = ["disable-etcd", "disable-apiserver", "cluster-reset"];
 
 /// The text that takes the place of a converted database. SQLite rejects it, so a k3s that has lost its endpoint exits. It would
 /// otherwise serve old data or none, and the kubelets would stop the pods that this lacks.
@@ -110,7 +110,9 @@ pub fn sqlite_target(settings: &Settings, own: &Origin) -> (PathBuf, bool) {
 }
 
 /// The reason why the drop-in `own` cannot select this server's datastore, as a clause.
-pub fn obstacle(settings: &Settings, own: &Origin) -> Option<String> {
+///
+/// With an endpoint, `server` selects nothing. It shows that other servers exist, though, so it needs a datastore that `is_shared`.
+pub fn obstacle(settings: &Settings, own: &Origin, is_shared: bool) -> Option<String> {
     if settings.drop_in_dir.to_string_lossy().contains("://") {
         return Some("k3s reads its configuration from a URL".into());
     }
@@ -119,7 +121,7 @@ pub fn obstacle(settings: &Settings, own: &Origin) -> Option<String> {
     {
         return Some(format!("k3s's configuration is read-only, in {}", dir.display()));
     }
-    if let Some(name) = UNSUPPORTED_SETTINGS.iter().find(|name| settings.is_on(name)) {
+    if let Some(name) = UNSUPPORTED_SETTINGS.iter().chain((!is_shared).then_some(&"server")).find(|name| settings.is_on(name)) {
         return Some(format!("k3s has the setting `{name}`"));
     }
     match settings.origin(ENDPOINT).filter(|origin| *origin > own)? {
@@ -213,7 +215,7 @@ mod tests {
     fn overrides_and_other_roles_are_obstacles() {
         let find = |flags: &str, files: &[(&str, &str)]| {
             let server = Server::new(flags, files);
-            obstacle(&server.1, &server.own()).unwrap_or_default()
+            obstacle(&server.1, &server.own(), false).unwrap_or_default()
         };
         assert_eq!(find("--cluster-init --disable-etcd=false", &[OWN, ("k.yaml.d/a.yaml", OWN.1)]), "");
         assert!(find("", &[("k.yaml.d/z.yaml", "datastore-endpoint: ''")]).contains("z.yaml"));

@@ -17,7 +17,7 @@ use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::server::{BOOTSTRAP, Bootstrap};
 
 /// Each running API server keeps one key with this prefix.
-const API_SERVERS: &str = "/registry/masterleases/";
+pub const API_SERVERS: &str = "/registry/masterleases/";
 /// The most keys that are read with one prefix.
 const MAX_KEYS: i64 = 10;
 
@@ -144,10 +144,12 @@ impl Facts {
         let uses_tls = value(ENDPOINT).starts_with("https:");
         let lacks_certificate = service.has_loopback_tls()
             && !(value("datastore-keyfile").starts_with(LOOPBACK_TLS_DIR) && service.tuning.has_its_keys());
+        let datastore = k3s.datastore(service);
+        let is_shared = store.kind == StoreKind::Shared || matches!(datastore, Datastore::Etcd(_));
         Facts {
             role: k3s.role.clone(),
-            datastore: k3s.datastore(service),
-            obstacle: datastore::obstacle(settings, &drop_in.origin()),
+            datastore,
+            obstacle: datastore::obstacle(settings, &drop_in.origin(), is_shared),
             tokens: k3s.tokens(&carried),
             unfinished: journal.map(|journal| journal.command),
             is_serving: service.found.is_running(),

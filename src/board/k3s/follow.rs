@@ -8,8 +8,9 @@ use std::path::Path;
 use super::config::{ENDPOINT, Origin};
 use super::datastore::Datastore;
 use super::drop_in::UNIT_FILE;
-use super::facts::Facts;
+use super::facts::{Facts, ask_for_bootstrap};
 use super::installation::{Activity, Installation, Role, names_a_board};
+use super::token::Fit;
 use super::{elections, report};
 use crate::board::folder::{self, NOTICE};
 use crate::board::pki::roster::Board;
@@ -31,7 +32,7 @@ enum Choice {
 /// Updates k3s's drop-ins, and restarts a running k3s if that changes them. `boards` has the present and the previous addresses.
 /// With `waits`, it returns when k3s is ready, so that servers restart one at a time.
 pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
-    let Installation { role, settings, drop_in, .. } = &Installation::read()?;
+    let installation @ Installation { role, settings, drop_in, .. } = &Installation::read()?;
     let own = drop_in.origin();
     let origin = settings.origin(ENDPOINT);
     let uses_variables = drop_in.selects_by_variable(settings);
@@ -41,6 +42,7 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
     let (texts, path) = match choose(role, &datastore, uses_variables, has_other_plans) {
         Choice::Config => (drop_in.with_folder()?, &*drop_in.path),
         Choice::Variables => (drop_in.with_folder_variables()?, Path::new(UNIT_FILE)),
+        Choice::Nowhere if origin.is_none() && belongs_to_store(installation) => (drop_in.with_folder()?, &*drop_in.path),
         Choice::Nowhere => {
             report::print_findings();
             return Ok(());
@@ -85,6 +87,18 @@ pub fn follow_loopback_tls() -> Result<(), Exit> {
         k3s.drop_in.write(&texts)?;
     }
     Ok(())
+}
+
+/// Whether an installed server has no data of its own, and has the token of the store's cluster.
+fn belongs_to_store(k3s: &Installation) -> bool {
+    Service::inspect().is_ok_and(|service| {
+        let facts = Facts::ask(k3s, &service);
+        let is_idle = facts.is_installed() && !facts.is_running() && facts.obstacle.is_none();
+        is_idle
+            && matches!(facts.datastore, Datastore::None | Datastore::Missing)
+            && facts.fit() == Fit::Fits
+            && ask_for_bootstrap(&service).is_ok()
+    })
 }
 
 /// `has_other_plans` says that the settings would lead a new server to a datastore of the owner's choice.
