@@ -36,7 +36,7 @@ pub use change::warn_of_shared_device;
 pub use discard::move_backups_aside;
 pub use last::save_stopped;
 pub use plan::DEFAULT_DIR;
-pub use resume::{Resumption, resume_on_new_card};
+pub use resume::{Resumption, has_default_backups, resume_on_new_card, take_over};
 
 /// The arguments of the command.
 pub struct Request {

@@ -102,7 +102,17 @@ fn resume_found(service: &Service, member: &str) -> Result<(), Exit> {
     Ok(())
 }
 
-fn has_default_backups(service: &Service) -> bool {
+/// Sends the running service's backups to the place that had k3s's snapshots, or says why they stay on the card.
+pub fn take_over(service: &Service, destination: Destination) {
+    let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
+    let change = Change::to(service, destination, recipients, vec![service.config.name.clone()]);
+    change
+        .map_or_else(|exit| Resumption::Impossible(Some(exit.text)), |change| Resumption::Possible(Box::new(change)))
+        .apply(service);
+}
+
+/// Whether the owner has neither chosen a destination nor turned backups off.
+pub fn has_default_backups(service: &Service) -> bool {
     let is_set = |name| service.variable(name).is_some();
     is_set("ETCD_BACKUP_DEFAULT_DIR") && !is_set("ETCD_BACKUP_DIR") && !is_set("ETCD_BACKUP_URL")
 }

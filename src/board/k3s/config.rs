@@ -113,6 +113,15 @@ impl Settings {
         self.get(name).is_some_and(|setting| !["false", "f", "0", "no", "off"].contains(&&*setting.value.to_ascii_lowercase()))
     }
 
+    /// The path of the program. A wrapper of another name might start the server, whatever its arguments.
+    pub fn program(&self) -> Result<&str, &'static str> {
+        self.command
+            .first()
+            .map(String::as_str)
+            .filter(|program| program.ends_with("/k3s"))
+            .ok_or("k3s.service runs a wrapper around k3s")
+    }
+
     /// Whether the unit runs `k3s agent`.
     pub fn is_agent(&self) -> bool {
         self.command.get(1).is_some_and(|word| word == "agent")

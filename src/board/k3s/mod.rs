@@ -12,6 +12,7 @@
 //! elections.rs     the leader election settings of a sole server
 //! follow.rs        gives k3s the service's new endpoints and certificates
 //! record.rs        the version and flags that backups carry
+//! snapshots.rs     translates the settings of k3s's etcd snapshots
 //! journal.rs       the record of an unfinished `k3s switch` or `k3s leave`
 //! ```
 
@@ -25,6 +26,7 @@ pub mod installation;
 pub mod journal;
 pub mod record;
 pub mod report;
+pub mod snapshots;
 pub mod state;
 pub mod token;
 

@@ -44,7 +44,7 @@ impl Record {
         let variables = k3s.settings.environment.iter().filter(|variable| is_passed_on(&variable.0) && !own.contains(variable));
         Record {
             version: FORMAT_VERSION,
-            k3s_version: command.first().and_then(|program| version_of(program)),
+            k3s_version: k3s.settings.program().ok().and_then(version_of),
             flags: command.iter().filter(|word| word.starts_with('-') && !is_provided(word)).cloned().collect(),
             variables: variables.cloned().collect(),
             server_dir: k3s.settings.server_dir(),
@@ -84,9 +84,8 @@ fn is_passed_on(name: &str) -> bool {
     is_known && !is_provided && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-/// The program prints `k3s version v1.34.1+k3s1 (COMMIT)`. A wrapper of another name might start the server instead.
+/// The program prints `k3s version v1.34.1+k3s1 (COMMIT)`.
 fn version_of(program: &str) -> Option<String> {
-    let program = Some(program).filter(|program| program.ends_with("/k3s"))?;
     let output = Command::new("timeout").args(["20", program, "--version"]).stdin(Stdio::null()).output().ok()?;
     String::from_utf8_lossy(&output.stdout).split_whitespace().nth(2).filter(|word| word.starts_with('v')).map(str::to_owned)
 }

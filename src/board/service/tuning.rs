@@ -31,7 +31,15 @@ pub const METRICS: (&str, &str) = ("ETCD_LISTEN_METRICS_URLS", "http://127.0.0.1
 
 const NOTICE: &str = "# Written by `bramble k3s`, which overwrites changes. /etc/default/bramble overrides it.";
 /// The variables that a switch can take over from the embedded etcd.
-const INHERITABLE: [&str; 5] = [REQUEST_LIMIT.0, METRICS.0, "ETCD_QUOTA_BACKEND_BYTES", "ETCD_MAX_TXN_OPS", "ETCD_METRICS"];
+const INHERITABLE: [&str; 7] = [
+    REQUEST_LIMIT.0,
+    METRICS.0,
+    "ETCD_QUOTA_BACKEND_BYTES",
+    "ETCD_MAX_TXN_OPS",
+    "ETCD_METRICS",
+    "ETCD_BACKUP_INTERVAL",
+    "ETCD_BACKUP_RETENTION",
+];
 const LOW_WEAR: &str = include_str!("low_wear.env");
 /// The WAL looks at the mount options when it opens a file, so the remount comes first.
 const LAZYTIME: &str = "[Unit]\nWants=bramble-lazytime.service\nAfter=bramble-lazytime.service\n";
@@ -43,7 +51,7 @@ pub struct Tuning {
     pub tls: bool,
     /// `lazytime`, and relaxed durability for Kubernetes's leases and events.
     pub low_wear: bool,
-    /// The limits and the metrics listener.
+    /// The limits, the metrics listener and the schedule of backups.
     pub variables: BTreeMap<String, String>,
 }
 

@@ -8,7 +8,7 @@ use super::facts::Board;
 use super::inherit::Wishes;
 use super::plan::{self, Choice, Own, Switch};
 use super::proposal::{self, Proposal};
-use super::{Request, release, rollback, sqlite};
+use super::{Request, etcd_duties, release, rollback, sqlite};
 use crate::backup::{Destination, Identities, new_cluster};
 use crate::board::backup::{DEFAULT_DIR, back_up_now, installed_destination, move_backups_aside};
 use crate::board::disk::relocate_without_store;
@@ -20,7 +20,7 @@ use crate::board::k3s::journal::{Command, Journal, Source};
 use crate::board::k3s::record::Record;
 use crate::board::k3s::{elections, report};
 use crate::board::restore::keep_aside;
-use crate::board::service::k3s;
+use crate::board::service::{Service, k3s};
 use crate::board::store::{self, Aside, Store, Summary};
 use crate::data_dir::DataDir;
 use crate::migrate::{self, EtcdMember, History, Options, Outcome};
@@ -255,14 +255,18 @@ fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
             println_lossy!("Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there.");
         }
     }
-    let destination = installed_destination(&board.service);
-    let backed_up = destination.iter().try_for_each(|_| back_up_now(&board.service));
     if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some()) {
-        println_lossy!(
-            "k3s no longer takes etcd snapshots. Also follow \"After an embedded etcd\" in the manual's migration.md."
-        );
+        etcd_duties::assume(&board.k3s.settings)?;
     }
-    journal.remove()?;
+    let backed_up = back_up();
+    journal.remove().and(backed_up)
+}
+
+/// Takes the first backup, and says so if it is on the card.
+pub fn back_up() -> Result<(), Exit> {
+    let service = Service::inspect()?;
+    let destination = installed_destination(&service);
+    let backed_up = destination.iter().try_for_each(|_| back_up_now(&service));
     backed_up.map_err(|Exit { text, .. }| Exit::error(format!("{text}. Remove the cause, and run `sudo bramble backup`")))?;
     if destination.is_none_or(|destination| matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_DIR))) {
         println_lossy!("Next, send the backups to another disk or to a bucket: sudo bramble backup DIR|URL");

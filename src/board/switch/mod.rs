@@ -6,7 +6,8 @@
 //! inherit.rs   decides the service's settings
 //! proposal.rs  checks and describes the details of a switch
 //! enter.rs     the steps of `switch`
-//! rollback.rs  undoes them
+//! etcd_duties.rs  takes over what k3s does only for its own etcd
+//! rollback.rs  undoes a switch
 //! leave.rs     the steps of `leave`
 //! release.rs   gives k3s its own datastore, and retires Bramble's copy
 //! sqlite.rs    creates kine's database, or takes it out of use
@@ -17,6 +18,7 @@
 //! data, and a rerun finds its next step from the same selection.
 
 mod enter;
+mod etcd_duties;
 mod facts;
 mod inherit;
 mod leave;

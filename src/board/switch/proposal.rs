@@ -8,9 +8,11 @@ use super::inherit::{self, Offer, Wishes};
 use super::plan::{self, Own, Switch, refused};
 use super::sqlite;
 use crate::backup::{Placement, Staging};
+use crate::board::backup::has_default_backups;
 use crate::board::disk::Place;
 use crate::board::k3s::datastore::Datastore;
 use crate::board::k3s::facts::{StoreKind, carried_files};
+use crate::board::k3s::snapshots::Snapshots;
 use crate::board::k3s::state::{self, SWITCH};
 use crate::board::mounts::Mounts;
 use crate::board::restore::{Files, Incoming};
@@ -181,7 +183,12 @@ impl Proposal {
         self.tuning = inherit::tuning(present, wishes, offer);
         if matches!(self.step.source(), Some(Own::Etcd(_))) || board.k3s.has_had_etcd() && !present.is_present() {
             let dropped = inherit::add_etcd_settings(&mut self.tuning, &board.k3s.settings);
-            self.details.push("Not carried over: k3s's etcd snapshots and their uploads. Bramble takes backups instead.".into());
+            let Snapshots { variables, destination, missing } = Snapshots::of(&board.k3s.settings);
+            self.tuning.variables.extend(variables.into_iter().map(|(name, value)| (name.to_owned(), value)));
+            let destination = destination.filter(|_| self.step.source().is_some() && has_default_backups(&board.service));
+            let place = destination.map(|place| format!(", and sends them to {place} with a log of the changes in between"));
+            self.details.push(format!("k3s's etcd snapshots end. Bramble takes backups instead{}.", place.unwrap_or_default()));
+            self.details.extend(missing.iter().map(|setting| format!("Not carried over: {setting}")));
             self.details.extend(dropped.iter().map(|flag| format!("Not carried over: the etcd-arg {flag}.")));
         }
         self.describe_tuning(board);
