@@ -15,6 +15,9 @@ use crate::config::value::Form;
 use crate::escape;
 use crate::go::quote_bytes;
 
+/// These yield an abbreviation to the subcommand that had it in release 0.4.0.
+const LATER_SUBCOMMANDS: [&str; 3] = ["deleted", "status", "step"];
+
 /// The parsed arguments of a command that argh declares.
 pub trait Run: ArgsInfo + FromArgs {
     /// Runs the command. `globals` holds the global flags.
@@ -137,9 +140,12 @@ fn flags(command: &CommandInfoWithArgs) -> impl Iterator<Item = Flag> {
 
 /// Finds a subcommand by its name or by an unambiguous prefix.
 fn find<'c>(subcommands: &'c [SubCommandInfo], word: &str) -> Option<&'c SubCommandInfo> {
-    let mut similar = subcommands.iter().filter(|subcommand| subcommand.name.starts_with(word));
+    let mut similar = Vec::from_iter(subcommands.iter().filter(|subcommand| subcommand.name.starts_with(word)));
+    if similar.len() > 1 {
+        similar.retain(|subcommand| !LATER_SUBCOMMANDS.contains(&subcommand.name));
+    }
     let exact = subcommands.iter().find(|subcommand| subcommand.name == word);
-    exact.or_else(|| similar.next().filter(|_| similar.next().is_none()))
+    exact.or_else(|| similar.pop().filter(|_| similar.is_empty()))
 }
 
 #[cfg(test)]
@@ -154,6 +160,11 @@ mod tests {
         let mut args = Vec::new();
         normalise("registry", &Registry::get_args_info(), &mut line, &mut words.split_whitespace(), &mut args)?;
         Ok((args.join(" "), line.text("write-out").to_owned()))
+    }
+
+    #[test]
+    fn released_abbreviations_keep_their_meaning() {
+        assert!(registry("d 2").unwrap().0.starts_with("diff") && registry("de").unwrap().0.starts_with("deleted"));
     }
 
     #[test]
