@@ -15,6 +15,7 @@
 //! switch/    `k3s switch` and `k3s leave`
 //! cluster/   the cluster commands that run on a board
 //! admin/     the cluster commands that run where the CA's key is
+//! servers/   `k3s switch` and `k3s leave` for several servers
 //! outage.rs  the causes of an outage that the server cannot report
 //! ```
 //!
@@ -33,6 +34,7 @@ mod mounts;
 pub mod outage;
 pub mod pki;
 pub mod restore;
+pub mod servers;
 pub mod service;
 mod store;
 pub mod switch;

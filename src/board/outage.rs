@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::k3s::datastore::Datastore;
 use super::k3s::facts::StoreKind;
+use super::k3s::handover::{Handover, UNFINISHED};
 use super::k3s::journal::Journal;
 use super::k3s::report::Assessment;
 use super::k3s::state::SWITCH;
@@ -77,6 +78,9 @@ fn unmounted_above(dir: &Path, fstab: &Mounts, mounts: &Mounts) -> Option<PathBu
 }
 
 fn unfinished_switch() -> Option<Cause> {
+    if let Ok(Some(record)) = Handover::read() {
+        return Some(Cause { id: "switch-unfinished", message: UNFINISHED.into(), command: record.command_line() });
+    }
     let message =
         "bramble.service is down, because a change of k3s's datastore has not finished: unless it still runs, repeat it.";
     Some(Cause { id: "switch-unfinished", message: message.into(), command: Journal::read().ok()??.command.line().into() })

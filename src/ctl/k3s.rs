@@ -5,10 +5,14 @@ use std::time::Duration;
 use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
+use super::cluster::arguments::{options, parse_boards};
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
+use crate::board::admin::ssh::Ssh;
+use crate::board::admin::workspace::Options;
 use crate::board::k3s::report::{self, Assessment};
+use crate::board::servers::{agent, coordinator};
 use crate::board::switch::{Choice, Command, Request, Wishes};
 use crate::terminal::Consent;
 use crate::{escape, json};
@@ -16,7 +20,7 @@ use crate::{escape, json};
 /// How long k3s may take to start, in seconds. A Pi with an SD card can need minutes.
 const DEFAULT_WAIT_SECS: u32 = 300;
 
-/// Move this board's k3s server to Bramble or back to SQLite, or check it. Run it as root.
+/// Move k3s servers to Bramble or back, or check this board's. Run it as root, or with --ssh.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(help_triggers("-h", "--help"), note = "No command deletes data. After an interruption, run `switch` or `leave`.")]
 pub struct K3s {
@@ -30,6 +34,7 @@ enum Subcommand {
     Switch(Switch),
     Leave(Leave),
     Status(Status),
+    Step(Step),
 }
 
 /// Move k3s from SQLite or its embedded etcd to Bramble, or prepare for its installation.
@@ -38,12 +43,24 @@ enum Subcommand {
     subcommand,
     name = "switch",
     help_triggers("-h", "--help"),
-    example = "sudo {command_name}\nsudo {command_name} --yes --tls --low-wear",
+    example = "sudo {command_name}\nsudo {command_name} --yes --tls --low-wear\n{command_name} pi1 pi2 pi3 --ssh",
     note = "When it asks, its plan includes --tls, and --low-wear for a card unless k3s had etcd. With --yes, only flags turn them on.",
     note = "If k3s does not come up on Bramble, it gets its own datastore back, with every write."
 )]
 #[allow(clippy::struct_excessive_bools)] // flags
 struct Switch {
+    /// NAME or NAME=ADDRESS of each server, with --ssh
+    #[argh(positional, arg_name = "board")]
+    boards: Vec<String>,
+    /// change several servers through ssh, from any machine and without sudo
+    #[argh(switch)]
+    ssh: bool,
+    /// the user on the boards (default: as ssh is configured)
+    #[argh(option, arg_name = "user")]
+    ssh_user: Option<String>,
+    /// directory of the cluster's CA (default: bramble-cluster)
+    #[argh(option, arg_name = "dir")]
+    out: Option<String>,
     /// let only root use the store, by mutual TLS
     #[argh(switch)]
     tls: bool,
@@ -73,16 +90,28 @@ struct Switch {
     yes: bool,
 }
 
-/// Return a single k3s server to SQLite with its current data, and turn Bramble off.
+/// Return one k3s server to SQLite, or several to etcd, with the current data, and turn Bramble off.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
     name = "leave",
     help_triggers("-h", "--help"),
-    example = "sudo {command_name}",
-    note = "This needs the sqlite3 program."
+    example = "sudo {command_name}\n{command_name} --ssh",
+    note = "A single server needs the sqlite3 program."
 )]
 struct Leave {
+    /// NAME or NAME=ADDRESS of each server, with --ssh (default: those in --out)
+    #[argh(positional, arg_name = "board")]
+    boards: Vec<String>,
+    /// change several servers through ssh, from any machine and without sudo
+    #[argh(switch)]
+    ssh: bool,
+    /// the user on the boards (default: as ssh is configured)
+    #[argh(option, arg_name = "user")]
+    ssh_user: Option<String>,
+    /// directory of the cluster's CA (default: bramble-cluster)
+    #[argh(option, arg_name = "dir")]
+    out: Option<String>,
     /// how long k3s may take to become ready and to write (default: 300)
     #[argh(option, arg_name = "seconds", default = "DEFAULT_WAIT_SECS")]
     wait: u32,
@@ -105,24 +134,79 @@ struct Leave {
 )]
 struct Status {}
 
+/// Take one step of a switch of several servers on this board, for owners without ssh.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "step",
+    help_triggers("-h", "--help"),
+    example = "sudo {command_name} prepare bramble-cluster/pi1",
+    note = "A board cannot check the others: follow \"Without ssh\" in the manual's migration.md."
+)]
+struct Step {
+    /// prepare, hold, convert, retire, install, start or finish
+    #[argh(positional)]
+    name: String,
+    /// for prepare: this board's folder
+    #[argh(positional)]
+    argument: Option<String>,
+    /// how long k3s may take to become ready and to write (default: 300)
+    #[argh(option, arg_name = "seconds", default = "DEFAULT_WAIT_SECS")]
+    wait: u32,
+}
+
+/// The arguments that make a command one for several servers.
+struct Servers {
+    boards: Vec<String>,
+    ssh: bool,
+    ssh_user: Option<String>,
+    out: Option<String>,
+}
+
+impl Servers {
+    fn run(self, request: &Request) -> Result<(), Exit> {
+        if !self.ssh && self.boards.is_empty() && self.ssh_user.is_none() && self.out.is_none() {
+            return request.run();
+        }
+        if !self.ssh {
+            return Err(Exit::bad_args("several servers need --ssh. For a route without it, see `bramble k3s step --help`"));
+        }
+        if request.choice.is_some() || request.wishes.tls == Some(false) || request.wishes.low_wear == Some(true) {
+            return Err(Exit::bad_args("--no-tls, --low-wear, --continue and --fresh are for a single server"));
+        }
+        let Consent { dry_run, yes } = request.consent;
+        let options =
+            Options { ssh: Ssh::new(true, self.ssh_user.as_deref())?, yes, ..options(self.out.as_deref(), None, dry_run)? };
+        let boards = if self.boards.is_empty() { Vec::new() } else { parse_boards(&self.boards)? };
+        coordinator::run(request.command, boards, &options, request.timeout)
+    }
+}
+
 impl Run for K3s {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
         let format = Format::requested(line)?;
-        let request = match self.command {
-            Subcommand::Status(_) => return print_status(format),
-            _ if format != Format::Simple => return Err(Exit::bad_feature("k3s supports only --write-out=simple")),
-            Subcommand::Leave(Leave { wait, dry_run, yes }) => request(Command::Leave, wait, Consent { dry_run, yes })?,
-            Subcommand::Switch(Switch { tls, no_tls, low_wear, no_low_wear, continues, fresh, wait, dry_run, yes }) => Request {
-                choice: either(continues, fresh, "--continue and --fresh")?
-                    .map(|first| if first { Choice::Continue } else { Choice::Fresh }),
-                wishes: Wishes {
-                    tls: either(tls, no_tls, "--tls and --no-tls")?,
-                    low_wear: either(low_wear, no_low_wear, "--low-wear and --no-low-wear")?,
-                },
-                ..request(Command::Switch, wait, Consent { dry_run, yes })?
-            },
-        };
-        request.run()
+        match self.command {
+            Subcommand::Status(_) => print_status(format),
+            _ if format != Format::Simple => Err(Exit::bad_feature("k3s supports only --write-out=simple")),
+            Subcommand::Step(Step { name, argument, wait }) => {
+                agent::run(&name, argument.as_deref(), Duration::from_secs(wait.into()))
+            }
+            Subcommand::Leave(Leave { boards, ssh, ssh_user, out, wait, dry_run, yes }) => {
+                Servers { boards, ssh, ssh_user, out }.run(&request(Command::Leave, wait, Consent { dry_run, yes })?)
+            }
+            Subcommand::Switch(args) => {
+                let continues = either(args.continues, args.fresh, "--continue and --fresh")?;
+                let request = Request {
+                    choice: continues.map(|continues| if continues { Choice::Continue } else { Choice::Fresh }),
+                    wishes: Wishes {
+                        tls: either(args.tls, args.no_tls, "--tls and --no-tls")?,
+                        low_wear: either(args.low_wear, args.no_low_wear, "--low-wear and --no-low-wear")?,
+                    },
+                    ..request(Command::Switch, args.wait, Consent { dry_run: args.dry_run, yes: args.yes })?
+                };
+                Servers { boards: args.boards, ssh: args.ssh, ssh_user: args.ssh_user, out: args.out }.run(&request)
+            }
+        }
     }
 }
 

@@ -95,6 +95,13 @@ impl Ssh {
         self.run(host, &CONNECT_TIMEOUT, &script)
     }
 
+    /// The command that runs `script` on `host` for a long time, and fails if the board stops responding. `script` has no single quote.
+    pub fn session(&self, host: &str, script: &str) -> Command {
+        let mut ssh = self.command(host, false, &[CONNECT_TIMEOUT, ["-o", "ServerAliveInterval=10"]].concat());
+        ssh.arg(format!("sh -c '{script}'"));
+        ssh
+    }
+
     /// Runs a remote command, on a terminal if this process has one.
     fn run(&self, host: &str, options: &[&str], command: &str) -> Result<(), String> {
         let mut ssh = self.command(host, stdin().is_terminal(), options);
@@ -147,18 +154,26 @@ impl Drop for RemoteFolder {
 
 /// A script that recreates the files of the folder `dir` in a temporary directory, and reports that.
 fn copy_script(dir: &Path) -> Result<String, String> {
-    let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let mut script = CREATE_DIR.to_owned();
+    for (name, text) in folder_files(dir)? {
+        // printf is built into the shell, so its arguments are in no process list.
+        script += &format!("printf %s {} >\"$dir/{name}\"\n", single_quoted(&text));
+    }
+    Ok(script + &format!("printf '\\n{COPIED}%s %s\\n' \"$(id -u)\" \"$dir\"\n"))
+}
+
+/// The name and the text of each file in the folder `dir`.
+pub fn folder_files(dir: &Path) -> Result<Vec<(String, String)>, String> {
+    let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let mut files = Vec::new();
     for entry in entries.map_err(|error| format!("cannot list {}: {error}", dir.display()))? {
         // The commands write only plain names. An editor's swap or backup file is left out.
         let name = entry.file_name().into_string().ok().filter(|name| is_plain_word(name) && !name.starts_with('.'));
         if let Some(name) = name.filter(|_| entry.path().is_file()) {
-            let text = folder::read(&entry.path()).map_err(|exit| exit.text)?;
-            // printf is built into the shell, so its arguments are in no process list.
-            script += &format!("printf %s {} >\"$dir/{name}\"\n", single_quoted(&text));
+            files.push((name, folder::read(&entry.path()).map_err(|exit| exit.text)?));
         }
     }
-    Ok(script + &format!("printf '\\n{COPIED}%s %s\\n' \"$(id -u)\" \"$dir\"\n"))
+    Ok(files)
 }
 
 fn cannot_run(error: std::io::Error) -> String {

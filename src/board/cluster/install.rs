@@ -143,7 +143,7 @@ fn is_installed(dir: &Path, name: &str) -> Result<bool, Exit> {
 }
 
 /// Fails unless one of the board's addresses belongs to this machine.
-fn check_is_this_board(board: &Board) -> Result<(), Exit> {
+pub fn check_is_this_board(board: &Board) -> Result<(), Exit> {
     let addresses = board.addresses.join(" or ");
     let mut why = format!("this machine does not have the address {addresses}. Install it on {}", board.name);
     for host in &board.addresses {

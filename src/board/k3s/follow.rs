@@ -9,6 +9,7 @@ use super::config::{ENDPOINT, Origin};
 use super::datastore::Datastore;
 use super::drop_in::UNIT_FILE;
 use super::facts::{Facts, ask_for_bootstrap};
+use super::handover::is_held;
 use super::installation::{Activity, Installation, Role, names_a_board};
 use super::token::Fit;
 use super::{elections, report};
@@ -62,7 +63,10 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
         println_escaped!("Writing k3s's datastore settings to {}.", path.display());
     }
     drop_in.write(&texts)?;
-    if Path::new(RESTART_MARKER).exists() && matches!(role, Role::Server(activity) if *activity != Activity::Stopped) {
+    if Path::new(RESTART_MARKER).exists()
+        && !is_held()
+        && matches!(role, Role::Server(activity) if *activity != Activity::Stopped)
+    {
         println_lossy!("Restarting k3s. Its pods keep running.");
         k3s::restart()?;
         if waits && !k3s::wait_until_ready() {

@@ -27,6 +27,11 @@ impl Command {
             Command::Leave => "sudo bramble k3s leave",
         }
     }
+
+    /// The command line for several servers. It needs no sudo.
+    pub fn line_for(self, boards: &[String]) -> String {
+        format!("{} {} --ssh", self.line().trim_start_matches("sudo "), boards.join(" "))
+    }
 }
 
 /// The datastore that a switch has converted.

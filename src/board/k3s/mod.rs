@@ -14,6 +14,7 @@
 //! record.rs        the version and flags that backups carry
 //! snapshots.rs     translates the settings of k3s's etcd snapshots
 //! journal.rs       the record of an unfinished `k3s switch` or `k3s leave`
+//! handover.rs      the same for several servers
 //! ```
 
 pub mod config;
@@ -22,6 +23,7 @@ pub mod drop_in;
 pub mod elections;
 pub mod facts;
 mod follow;
+pub mod handover;
 pub mod installation;
 pub mod journal;
 pub mod record;

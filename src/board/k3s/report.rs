@@ -8,6 +8,7 @@ use std::path::Path;
 use tempfile::NamedTempFile;
 
 use super::facts::{Facts, carried_files};
+use super::handover::{Handover, UNFINISHED};
 use super::installation::{Installation, Role};
 use super::record::Record;
 use super::state::{self, CONTINUE, RESTART, SHOW_INSTALLER, SWITCH, State};
@@ -33,7 +34,12 @@ impl Assessment {
         }
         let service = Service::inspect()?;
         let facts = Installation::read().map(|k3s| Facts::ask(&k3s, &service));
-        Ok(Assessment { report: facts.as_ref().map_or_else(unreadable, state::assess), facts: facts.ok(), service })
+        let mut report = facts.as_ref().map_or_else(unreadable, state::assess);
+        if let Ok(Some(record)) = Handover::read() {
+            report.findings =
+                vec![K3sFinding { id: K3sTopic::Unfinished, message: UNFINISHED.into(), command: Some(record.command_line()) }];
+        }
+        Ok(Assessment { report, facts: facts.ok(), service })
     }
 
     /// The lines of `k3s status`, each with its label.

@@ -170,7 +170,7 @@ fn fill_store(board: &Board, own: &Own, history: History, journal: &mut Journal)
         Own::Etcd(dir) => {
             let member = DataDir::at(dir).member;
             let etcd = EtcdMember::open(&member, None, &config)?;
-            plan::check_single_etcd(etcd.member_count())?;
+            plan::check_single_etcd(&etcd.members())?;
             (dir, etcd.cluster_id(), Some(store::first_unused(&member, "old")))
         }
     };

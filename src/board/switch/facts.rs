@@ -15,10 +15,11 @@ use crate::board::store::{Store, Summary};
 use crate::config::Tls;
 use crate::data_dir::DataDir;
 use crate::migrate::EtcdMember;
+use crate::pb::etcdserverpb::Member;
 use crate::terminal::Exit;
 
 /// The address at which the embedded etcd serves its own k3s.
-const EMBEDDED_ETCD_URL: &str = "https://127.0.0.1:2379";
+pub const EMBEDDED_ETCD_URL: &str = "https://127.0.0.1:2379";
 
 /// The board as the command has found it. No second command can change it while this value exists.
 pub struct Board {
@@ -71,20 +72,24 @@ impl Board {
         }
     }
 
-    /// The number of members of the embedded etcd in `dir`, whether it runs or not.
-    pub fn count_etcd_members(&self, dir: &Path) -> Result<usize, Exit> {
+    /// The members of the embedded etcd in `dir`, whether it runs or not.
+    pub fn etcd_members(&self, dir: &Path) -> Result<Vec<Member>, Exit> {
         if check_stopped(dir).is_ok() {
-            return Ok(EtcdMember::open(&DataDir::at(dir).member, None, &self.service.config)?.member_count());
+            return Ok(EtcdMember::open(&DataDir::at(dir).member, None, &self.service.config)?.members());
         }
+        let target = probe::Target { name: "etcd".into(), url: EMBEDDED_ETCD_URL.into() };
+        let unknown = |why| refused(&format!("k3s's embedded etcd does not list its members: {why}"));
+        Ok(probe::one(&target, &self.etcd_tls()).map_err(unknown)?.members)
+    }
+
+    /// The certificates with which k3s reaches its embedded etcd.
+    pub fn etcd_tls(&self) -> Tls {
         let file = |name: &str| Some(self.k3s.settings.server_dir().join("tls/etcd").join(name));
-        let tls = Tls {
+        Tls {
             trusted_ca_file: file("server-ca.crt"),
             cert_file: file("client.crt"),
             key_file: file("client.key"),
             ..Tls::default()
-        };
-        let target = probe::Target { name: "etcd".into(), url: EMBEDDED_ETCD_URL.into() };
-        let unknown = |why| refused(&format!("k3s's embedded etcd does not list its members: {why}"));
-        Ok(probe::one(&target, &tls).map_err(unknown)?.members.len())
+        }
     }
 }

@@ -17,19 +17,20 @@
 //! while k3s is stopped, and then changes that selection with one rename. A reboot at any point therefore starts k3s on current
 //! data, and a rerun finds its next step from the same selection.
 
-mod enter;
-mod etcd_duties;
-mod facts;
+pub(super) mod enter;
+pub(super) mod etcd_duties;
+pub(super) mod facts;
 mod inherit;
 mod leave;
 pub(super) mod plan;
-mod proposal;
-mod release;
-mod rollback;
-mod sqlite;
+pub(super) mod proposal;
+pub(super) mod release;
+pub(super) mod rollback;
+pub(super) mod sqlite;
 
 use std::time::Duration;
 
+use super::k3s::handover::Handover;
 use crate::terminal::{Consent, Exit};
 use facts::Board;
 
@@ -50,6 +51,12 @@ pub struct Request {
 impl Request {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Exit> {
+        if let Some(record) = Handover::read()? {
+            return Err(Exit::error(format!(
+                "a change of several servers has not finished. Continue it with: {}",
+                record.command_line()
+            )));
+        }
         let mut board = Board::inspect()?;
         let outcome = match self.command {
             Command::Switch => enter::run(&mut board, self),

@@ -5,10 +5,13 @@ use std::path::{Path, PathBuf};
 use crate::board::k3s::datastore::Datastore;
 use crate::board::k3s::facts::{Facts, StoreKind};
 use crate::board::k3s::installation::Role;
+use crate::board::k3s::journal::Command;
 use crate::board::k3s::state::{self, CONTINUE, FRESH, RESTORE, SWITCH, State};
 use crate::board::k3s::token::Fit;
+use crate::escape::shell_argument;
 use crate::go::format_bytes;
 use crate::migrate::History;
+use crate::pb::etcdserverpb::Member;
 use crate::terminal::Exit;
 
 /// The largest SQLite database whose history is kept, in bytes. A larger one means that kine's compaction has stalled.
@@ -93,12 +96,26 @@ pub fn refused(cause: &str) -> Exit {
     refusal(cause, REFUSALS)
 }
 
-/// The refusal of an embedded etcd with `count` members, unless that is one.
-pub fn check_single_etcd(count: usize) -> Result<(), Exit> {
-    match count {
-        1 => Ok(()),
-        _ => Err(refusal(&format!("k3s's embedded etcd has {count} members"), "k3s with several servers")),
+/// Refuses an embedded etcd with several members, and names the command that switches them all.
+pub fn check_single_etcd(members: &[Member]) -> Result<(), Exit> {
+    if members.len() == 1 {
+        return Ok(());
     }
+    let mut boards = Vec::from_iter(members.iter().map(board_of));
+    boards.sort();
+    Err(Exit::error(format!(
+        "k3s's embedded etcd has {} members, and nothing was changed. For k3s with several servers, install Bramble on each, and run \
+         here or on a laptop: {}",
+        members.len(),
+        Command::Switch.line_for(&boards)
+    )))
+}
+
+/// A member of the embedded etcd as `NAME=ADDRESS`. k3s names it after its node, with a random suffix.
+pub fn board_of(member: &Member) -> String {
+    let node = member.name.rsplit_once('-').map_or(member.name.as_str(), |(node, _)| node);
+    let host = member.peer_ur_ls.first().and_then(|url| Some(url.split_once("://")?.1.rsplit_once(':')?.0));
+    shell_argument(&format!("{node}={}", host.unwrap_or(node).trim_matches(['[', ']'])))
 }
 
 /// Decides the work of `switch`. A `choice` has no effect where there is nothing to choose, so a command can be repeated.
@@ -211,7 +228,9 @@ pub fn leave(facts: &Facts) -> Result<Leave, Exit> {
         (_, None) => {}
     }
     match facts.store.kind {
-        StoreKind::Shared => Err(refused("this board is a member of a Bramble cluster, and SQLite serves one server only")),
+        StoreKind::Shared => Err(refused(
+            "this board is a member of a Bramble cluster, and SQLite serves one server only. `bramble k3s leave --ssh` returns all servers to etcd",
+        )),
         StoreKind::Damaged => Err(refused("Bramble's store is damaged")),
         StoreKind::Empty if !facts.is_installed() && facts.has_server_settings => Ok(Leave::Detach),
         // Otherwise a setting that was changed by hand, or that names another etcd, would replace k3s's data with none.

@@ -41,13 +41,32 @@ pub struct Proposal {
     /// The consequences to which the owner must agree.
     pub risks: Vec<String>,
     /// The effects on settings and data, one sentence each.
-    details: Vec<String>,
+    pub details: Vec<String>,
 }
 
 impl Proposal {
     /// `asks` says that the owner will see the plan, and can decline it.
     pub fn make(board: &Board, step: Switch, wishes: Wishes, asks: bool) -> Result<Proposal, Exit> {
         board.texts_for_bramble()?;
+        if let Some(Own::Etcd(dir)) = step.source() {
+            plan::check_single_etcd(&board.etcd_members(dir)?)?;
+        }
+        let mut proposal = Proposal::for_store(board, &step, wishes, asks)?;
+        if matches!(step, Switch::Continue(_)) {
+            let bootstrap = board.store.as_ref().and_then(|store| store.bootstrap.as_ref());
+            proposal.files =
+                Files::for_k3s(&board.k3s, Incoming { carried: &carried_files(&board.service), bootstrap, is_same_node: true })?;
+        }
+        if board.facts.store.kind != StoreKind::Shared {
+            proposal.describe_access(board);
+        }
+        proposal.describe_elections(board);
+        proposal.add_risks(board);
+        Ok(proposal)
+    }
+
+    /// The part that concerns only the store: its disk, its settings and its size. A switch of several servers needs no more.
+    pub fn for_store(board: &Board, step: &Switch, wishes: Wishes, asks: bool) -> Result<Proposal, Exit> {
         if board.service.config.dirs().staging().exists() && board.journal.is_none() && !matches!(step, Switch::Fresh(_)) {
             return Err(refused("bramble.service awaits the end of a restore or a move"));
         }
@@ -65,13 +84,6 @@ impl Proposal {
         if let Some(own) = step.source() {
             proposal.check_source(board, own)?;
         }
-        if matches!(step, Switch::Continue(_)) {
-            let bootstrap = board.store.as_ref().and_then(|store| store.bootstrap.as_ref());
-            proposal.files =
-                Files::for_k3s(&board.k3s, Incoming { carried: &carried_files(&board.service), bootstrap, is_same_node: true })?;
-        }
-        proposal.describe_elections(board);
-        proposal.add_risks(board);
         Ok(proposal)
     }
 
@@ -191,11 +203,11 @@ impl Proposal {
             self.details.extend(missing.iter().map(|setting| format!("Not carried over: {setting}")));
             self.details.extend(dropped.iter().map(|flag| format!("Not carried over: the etcd-arg {flag}.")));
         }
-        self.describe_tuning(board);
+        self.describe_variables(board);
         Ok(())
     }
 
-    fn describe_tuning(&mut self, board: &Board) {
+    fn describe_access(&mut self, board: &Board) {
         let present = &board.service.tuning;
         // A listener of the owner's overrides the one with TLS.
         if self.tuning.tls && !(present.tls && board.facts.is_open) {
@@ -212,6 +224,10 @@ impl Proposal {
                 .to_owned()
         }));
         self.details.extend((present.low_wear && !self.tuning.low_wear).then(|| "Every write is synced again.".to_owned()));
+    }
+
+    fn describe_variables(&mut self, board: &Board) {
+        let present = &board.service.tuning;
         for (name, value) in self.tuning.variables.iter().filter(|(name, value)| present.variables.get(*name) != Some(value)) {
             self.details.push(match owners_value(board, name).filter(|own| own != value) {
                 Some(own) => format!("The service keeps its setting {name}={own}, instead of {value}."),
@@ -243,10 +259,7 @@ impl Proposal {
                 self.details.extend(quota.map(|quota| format!("Unlike SQLite, the store has a quota: {}.", format_bytes(quota))));
                 sqlite::size(path)
             }
-            Own::Etcd(dir) => {
-                plan::check_single_etcd(board.count_etcd_members(dir)?)?;
-                DataDir::at(dir).db.metadata().map_or(0, |db| db.len())
-            }
+            Own::Etcd(dir) => DataDir::at(dir).db.metadata().map_or(0, |db| db.len()),
         };
         let data_dir = self.data_dir(board);
         let check_space = |bytes| migrate::check_space(data_dir, bytes, quota);

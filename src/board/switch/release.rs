@@ -13,6 +13,7 @@ use crate::board::k3s::token::Fit;
 use crate::board::service::k3s;
 use crate::board::service::tuning::Tuning;
 use crate::board::store::Store;
+use crate::config::Config;
 use crate::error::Fault;
 use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
@@ -112,14 +113,21 @@ pub fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
     if matches!(kind, StoreKind::Copy | StoreKind::Empty) {
         Tuning::default().write(service)?;
     }
-    let staging = config.dirs().staging();
-    if journal.copy.is_some() && staging.exists() && !config.dirs().member.exists() {
-        // This removes the files of an interrupted conversion. The server would refuse to start on the empty directory too.
-        drop(Staging::create(&config.data_dir, config.wal_dir.as_deref())?);
-        fs::remove_dir(&staging).map_err(|error| Fault::io("remove", &staging, &error))?;
+    if journal.copy.is_some() {
+        discard_conversion(config)?;
     }
     if keeps_service {
         service.start_in_background()?;
     }
     journal.remove()
+}
+
+/// Removes the files of an interrupted conversion. The server would refuse to start on their empty directory too.
+pub fn discard_conversion(config: &Config) -> Result<(), Exit> {
+    let staging = config.dirs().staging();
+    if staging.exists() && !config.dirs().member.exists() {
+        drop(Staging::create(&config.data_dir, config.wal_dir.as_deref())?);
+        fs::remove_dir(&staging).map_err(|error| Fault::io("remove", &staging, &error))?;
+    }
+    Ok(())
 }

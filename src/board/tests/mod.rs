@@ -4,11 +4,13 @@
 //! - After a command that reports nothing, no serving member accepts a key that the command or another member has revoked.
 //! - From every state, the manual's steps lead back to a full cluster with the data.
 //!
-//! `k3s.rs` does the same for one board and its k3s. `SEED` selects the first sequence, and `RUNS` their number.
+//! `k3s.rs` does the same for one board and its k3s, and `servers.rs` for a switch of several.
+//! `SEED` selects the first sequence, and `RUNS` their number.
 
 mod boards;
 mod k3s;
 mod laptop;
+mod servers;
 
 use super::admin::plan::Command;
 use crate::host::sim::SimRandom;

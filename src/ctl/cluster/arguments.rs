@@ -176,7 +176,8 @@ impl Client {
     }
 }
 
-fn options(out: Option<&str>, days: Option<u16>, dry_run: bool) -> Result<Options, Exit> {
+/// Validates `--out` and `--days`.
+pub fn options(out: Option<&str>, days: Option<u16>, dry_run: bool) -> Result<Options, Exit> {
     match (out.unwrap_or(DEFAULT_DIR), days.unwrap_or(DEFAULT_DAYS)) {
         ("", _) => Err(Exit::bad_args("--out must name a directory")),
         (_, 0) => Err(Exit::bad_args("--days must be at least 1")),

@@ -1,6 +1,6 @@
 //! The arguments of `cluster`, and the client certificate that other commands use by default.
 
-mod arguments;
+pub(super) mod arguments;
 mod defaults;
 
 use argh::{ArgsInfo, FromArgs};

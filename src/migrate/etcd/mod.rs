@@ -47,6 +47,7 @@ use crate::bbolt::Database;
 use crate::config::{Config, Tls};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
+use crate::pb::etcdserverpb::Member;
 use crate::pending_file::parent;
 use crate::raft::{Index, LogId};
 use peers::OnTlsFailure;
@@ -102,9 +103,9 @@ impl Source {
         self.log.identity.cluster_id
     }
 
-    /// Number of voters and learners at the end of the log.
-    pub fn member_count(&self) -> usize {
-        self.plan.members.list().len()
+    /// The voters and learners at the end of the log.
+    pub fn members(&self) -> Vec<Member> {
+        self.plan.members.list().iter().map(Member::from).collect()
     }
 
     /// The last entry of etcd's log. Every write changes it, including those that leave the revision unchanged.
