@@ -20,17 +20,29 @@ mod steps;
 pub mod survey;
 pub mod workspace;
 
+use std::cell::RefCell;
+
+use super::pki::roster::Board;
 use crate::terminal::{DRY_RUN, Exit, confirm};
 use facts::Survey;
 use plan::Command;
 use steps::Steps;
 use workspace::{Options, Workspace};
 
+/// The cluster's boards after a command that has reached them.
+#[derive(Default)]
+pub struct Surveyed {
+    pub k3s_servers: Vec<Board>,
+    pub others: Vec<Board>,
+}
+
 /// Runs a command.
-pub fn run(command: &Command, options: &Options) -> Result<(), Exit> {
+pub fn run(command: &Command, options: &Options) -> Result<Surveyed, Exit> {
     let mut workspace = Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
+    let with_k3s = RefCell::new(Vec::new());
     let inspect = |address: &str| {
-        let machine = survey::inspect(&options.ssh, address);
+        let (machine, has_k3s) = survey::inspect(&options.ssh, address);
+        with_k3s.borrow_mut().extend(has_k3s.then(|| address.to_owned()));
         println_escaped!("{address}: {}", survey::describe(&machine));
         machine
     };
@@ -43,11 +55,14 @@ pub fn run(command: &Command, options: &Options) -> Result<(), Exit> {
     if options.dry_run {
         steps.describe();
         println_lossy!("{DRY_RUN}");
-        return Ok(());
+        return Ok(Surveyed::default());
     }
     if let Some(question) = plan.question {
         confirm(question, options.yes)?;
     }
     workspace.save(plan.directory.clone(), &plan.renewed)?;
-    steps.take()
+    steps.take()?;
+    let (k3s_servers, others) =
+        plan.directory.record.roster.boards.into_iter().partition(|board| with_k3s.borrow().contains(&board.addresses[0]));
+    Ok(Surveyed { k3s_servers, others })
 }

@@ -10,6 +10,7 @@ use crate::board::pki::certificates::certified_key;
 use crate::board::pki::record::Record;
 use crate::board::pki::roster::parse_address;
 use crate::board::service::Unit;
+use crate::board::service::k3s::UNIT_DIRS;
 use crate::board::service::tuning::{DROP_IN as TUNING, TLS_DIRECTIVE};
 use crate::config::CLUSTER_RECORD_FILES;
 
@@ -49,9 +50,12 @@ pub fn explore(addresses: Vec<String>, directory: &Directory, inspect: &dyn Fn(&
     survey
 }
 
-/// Inspects one address.
-pub fn inspect(ssh: &Ssh, address: &str) -> Machine {
-    ssh.output_of(address, &script()).map_or_else(Machine::Unreachable, |output| parse(&output))
+/// Inspects one address. Also returns whether it has `k3s.service`.
+pub fn inspect(ssh: &Ssh, address: &str) -> (Machine, bool) {
+    match ssh.output_of(address, &script()) {
+        Ok(output) => (parse(&output), output.contains(&format!("{PART}k3s\n"))),
+        Err(why) => (Machine::Unreachable(why), false),
+    }
 }
 
 /// One line about a machine, which follows its address.
@@ -72,6 +76,7 @@ fn address_of(member: &MemberView) -> Option<String> {
 
 fn script() -> String {
     let files = CLUSTER_RECORD_FILES.join(" ");
+    let unit_dirs = UNIT_DIRS.join(" ");
     format!(
         r#"part() {{ printf '{PART}%s\n' "$1"; }}
 {{
@@ -87,6 +92,7 @@ unit=$(systemctl show bramble --property=LoadState,SubState,StatusText)
 part unit; printf '%s\n' "$unit"
 part status
 case $unit in *SubState=running*) bramble status -w json --endpoints="${{url:-http://127.0.0.1:2381}}" ;; esac
+for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
 part end
 }} </dev/null 2>/dev/null
 "#

@@ -1,6 +1,7 @@
 //! Reads k3s's settings as k3s does. A later configuration file replaces a setting, or appends to it with `key+`. The files' values
 //! become flags that precede those of the command line, and a variable applies only if there is no flag.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -101,6 +102,11 @@ impl Settings {
             values.extend(&assignment.values);
         }
         if flags.is_empty() { variable } else { flags }
+    }
+
+    /// The names of the settings that flags and files make.
+    pub fn flag_names(&self) -> BTreeSet<&str> {
+        self.assignments.iter().filter(|made| made.origin != Origin::Variable).map(|made| made.name.as_str()).collect()
     }
 
     /// The last origin of a setting, which may be empty.

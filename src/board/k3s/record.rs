@@ -17,6 +17,9 @@ use crate::terminal::Exit;
 /// The path under which backups carry the record. No such file exists on a board.
 pub const PATH: &str = "/var/lib/rancher/k3s/server/bramble-installation.json";
 const FORMAT_VERSION: u32 = 1;
+/// The settings that another server must not copy. A star matches any ending.
+const PER_NODE: &str =
+    "advertise-address bind-address cluster-init config* data-dir datastore-* etcd-* flannel-iface node-* server token* url";
 
 /// The record. One from a backup is untrusted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +61,23 @@ impl Record {
     pub fn find(files: &[Attachment]) -> Option<Record> {
         let file = files.iter().find(|file| file.path() == Path::new(PATH))?;
         serde_json::from_slice(file.contents()).ok().filter(|record: &Record| record.version == FORMAT_VERSION)
+    }
+
+    /// Describes a server that matches an installed one. The settings of its files become flags, except those of its own node.
+    pub fn for_further_server(k3s: &Installation, service: &Service) -> Record {
+        let record = Record::of(k3s, service);
+        let is_shared = |name: &&str| {
+            !PER_NODE.split(' ').any(|own| own.strip_suffix('*').map_or(*name == own, |start| name.starts_with(start)))
+        };
+        let flags_of = |name| k3s.settings.list(name, None).into_iter().map(move |setting| format!("--{name}={}", setting.value));
+        let mut variables = record.variables;
+        variables
+            .retain(|name, _| name.strip_prefix("K3S_").is_none_or(|name| is_shared(&&*name.to_lowercase().replace('_', "-"))));
+        Record {
+            flags: k3s.settings.flag_names().into_iter().filter(is_shared).flat_map(flags_of).collect(),
+            variables,
+            ..record
+        }
     }
 
     /// The record as a carried file.

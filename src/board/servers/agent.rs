@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::protocol::{GREETING, RESPONSE, Request, Step};
-use super::{enter, inspect, leave};
+use super::{enter, inspect, invitation, leave};
 use crate::board::admin::ssh::folder_files;
 use crate::board::k3s::handover::{Handover, Stage};
 use crate::board::k3s::journal::Command;
@@ -78,6 +78,8 @@ fn serve() -> Result<(), Exit> {
         let _lock = lock()?;
         match request {
             Request::Inspect { boards, this } => respond(inspect::named(&boards, this)),
+            Request::Invite => respond(invitation::issue()),
+            Request::Accept { token } => respond(invitation::accept(&token)),
             Request::Claim if !has_claimed => {
                 has_claimed = true;
                 respond(claim().and_then(|()| inspect::record()));

@@ -9,6 +9,8 @@
 //! inspect.rs      a board's report
 //! enter.rs        its steps towards Bramble
 //! leave.rs        its steps towards etcd
+//! grow.rs         prepares further servers after `cluster init` and `cluster add`
+//! invitation.rs   the token and the installer line for them
 //! ```
 //!
 //! Any two members of three are a quorum, so no single rename commits. Instead, k3s is held down on every board while more than one
@@ -17,7 +19,9 @@
 pub mod agent;
 pub mod coordinator;
 mod enter;
+pub mod grow;
 mod inspect;
+mod invitation;
 mod leave;
 pub(super) mod plan;
 pub(super) mod protocol;

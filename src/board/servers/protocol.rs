@@ -97,6 +97,12 @@ pub enum Request {
         step: Step,
         wait_secs: u64,
     },
+    /// Returns an invitation for a further server.
+    Invite,
+    /// Returns whether the board can become one, and now has the token.
+    Accept {
+        token: String,
+    },
 }
 
 /// A board before the command.

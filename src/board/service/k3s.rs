@@ -10,7 +10,7 @@ use crate::board::RETRY_DELAY;
 use crate::terminal::Exit;
 
 /// The directories in which k3s's installer and distributions' packages put the unit.
-const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
+pub const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
 /// How long a start is awaited. The unit itself has no limit.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 

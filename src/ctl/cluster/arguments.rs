@@ -7,6 +7,7 @@ use crate::board::admin::plan::Command;
 use crate::board::admin::ssh::Ssh;
 use crate::board::admin::workspace::Options;
 use crate::board::pki::roster::{Board, parse_address};
+use crate::board::servers::grow;
 use crate::config::lossless;
 use crate::ctl::Exit;
 
@@ -47,7 +48,7 @@ macro_rules! folder_command {
             /// Runs `command` with the shared options.
             pub fn run(&self, command: &Command) -> Result<(), Exit> {
                 let ssh = Ssh::new(self.ssh, self.ssh_user.as_deref())?;
-                admin::run(command, &Options { ssh, yes: self.yes, ..options(self.out.as_deref(), self.days, self.dry_run)? })
+                run(command, &Options { ssh, yes: self.yes, ..options(self.out.as_deref(), self.days, self.dry_run)? })
             }
         }
     };
@@ -174,6 +175,14 @@ impl Client {
     pub fn options(&self) -> Result<Options, Exit> {
         options(self.out.as_deref(), self.days, self.dry_run)
     }
+}
+
+fn run(command: &Command, options: &Options) -> Result<(), Exit> {
+    let boards = admin::run(command, options)?;
+    if let Command::Init(new) | Command::Add(new) = command {
+        grow::invite(&boards, &Vec::from_iter(new.iter().map(|board| board.name.as_str())), &options.ssh);
+    }
+    Ok(())
 }
 
 /// Validates `--out` and `--days`.

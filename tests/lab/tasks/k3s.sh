@@ -225,7 +225,8 @@ task_k3s_grow() {
     set_up laptop pi2 pi3
     on laptop "bramble cluster init $(places pi2 pi1 pi3)--ssh"
     has_file pi1 /run/k3s/elections "$ALL_ELECTIONS"
-    join_k3s pi2
+    said 'token is in place on pi2, pi3'
+    on pi2 "sudo $(sed -n 's/.*get.k3s.io | \(.*\)sh -s -/\1k3s install/p' "$box/output")"
     on pi3 'sudo k3s install agent; sudo bramble status --check; sudo k3s uninstall'
     join_k3s pi3
     members=(pi1 pi2 pi3)
