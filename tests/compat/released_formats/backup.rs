@@ -1,4 +1,4 @@
-//! Scheduled backups of releases f171c9a and 3f2e32f, and format 1 of the backup log.
+//! Scheduled backups of releases f171c9a and 3f2e32f, and format 1 of the backup log and of the lineage.
 
 use std::fs;
 use std::path::Path;
@@ -125,6 +125,16 @@ fn log_replays_intact() {
         server.restart();
         assert_eq!(contents(&server), fixtures::expected(fixture), "{fixture}");
     }
+}
+
+#[test]
+fn lineage_tells_a_restored_store_from_a_new_one() {
+    let dir = tempfile::tempdir().unwrap();
+    fixtures::unpack("lineage1", dir.path());
+    let output = run(&under_test(), &["snapshot", "status", dir.path().join("bramble").to_str().unwrap()]);
+    output.failure(1, "--history 3 (revision 2 of 2026-12-30T12:32:31Z; it began afresh)");
+    output.failure(1, "--history 2 (revision 1003 of 2026-12-30T12:32:27Z; it was restored from revision 2)");
+    assert!(!output.text().contains("--history 1"), "{}", output.text());
 }
 
 #[test]

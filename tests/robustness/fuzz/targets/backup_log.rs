@@ -1,5 +1,5 @@
-//! Pieces of a backup log, with valid checksums. Whatever they hold, the restore yields a member that starts, and it warns
-//! unless it has reached its goal.
+//! A backup's lineage and the pieces of its log, with valid checksums. Whatever they hold, the restore yields a member that
+//! starts, and it warns unless it has reached its goal.
 
 use std::fs;
 
@@ -9,6 +9,7 @@ use bramble::host::Host;
 use bramble::pb::mvccpb::KeyValue;
 use bramble::server::Tuning;
 use bramble::server::stepped::{Discovery, Stepped};
+use serde_json::json;
 
 use super::backup_pieces::{LogWriter, row};
 use super::input::Input;
@@ -20,7 +21,8 @@ pub fn run(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     let dir = super::memory_dir();
     let full = dir.path().join(format!("pi-000001-20270115T080000Z-rev{BASE}.db.gz"));
-    fs::write(&full, include_bytes!("../../../compat/fixtures/etcd-3.6.db.gz")).unwrap();
+    let snapshot = include_bytes!("../../../compat/fixtures/etcd-3.6.db.gz");
+    fs::write(&full, [&lineage_header(&mut Input::new(bytes))[..], snapshot].concat()).unwrap();
     let mut log = LogWriter::new(&full);
     let at = input.byte().checked_sub(1).map(|offset| BASE + i64::from(offset));
     // A valid piece, which shows that the others reach the reader.
@@ -35,6 +37,26 @@ pub fn run(bytes: &[u8]) {
     assert!((goal.min(BASE + 1)..=goal).contains(&restored.revision), "{restored:?}");
     assert!(restored.revision == goal || !restored.warnings.is_empty(), "{restored:?}");
     Stepped::start(&config, &Host::real(), Tuning::default(), Discovery::EMPTY).expect("a restored member starts");
+}
+
+/// An empty gzip member whose header carries a lineage.
+fn lineage_header(input: &mut Input<'_>) -> Vec<u8> {
+    let origin = match input.byte() % 5 {
+        0 => return Vec::new(),
+        1 => json!("fresh"),
+        2 => json!({"restored": {"from": input.number(), "to": input.number()}}),
+        3 => json!({"replicated": {"revision": input.number()}}),
+        _ => json!({"reverted": {"revision": input.number(), "left": String::from_utf8_lossy(input.chunk())}}),
+    };
+    let lineage = json!({
+        "version": 1, "store": 1, "origin": origin, "began": input.number() as u64, "follows": input.number() as u64,
+        "earlier": {input.byte().to_string(): input.number()}, "continues": input.number(),
+        "is_scheduled": input.bool(), "is_empty": false,
+    });
+    let mut record = if input.byte() == u8::MAX { input.chunk().to_vec() } else { lineage.to_string().into_bytes() };
+    record.extend(crc32c::crc32c(&record).to_be_bytes());
+    let subfield = [&b"Bl"[..], &(record.len() as u16).to_le_bytes(), &record].concat();
+    flate2::GzBuilder::new().extra(subfield).write(Vec::new(), flate2::Compression::fast()).finish().unwrap()
 }
 
 fn append(log: &mut LogWriter, input: &mut Input<'_>) {
