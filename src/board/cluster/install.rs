@@ -156,9 +156,10 @@ pub fn check_is_this_board(board: &Board) -> Result<(), Exit> {
     Err(Exit::error(format!("cannot install the folder of {}: {why}", board.name)))
 }
 
+/// With `ip_nonlocal_bind`, which keepalived's users set, any address can be bound, but no route leads from a foreign one.
 fn is_local(mut address: SocketAddr) -> bool {
     address.set_port(0);
-    UdpSocket::bind(address).is_ok()
+    UdpSocket::bind(address).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
 }
 
 impl Installer<'_> {
