@@ -108,7 +108,10 @@ impl Handover {
         match record.stage {
             _ if is_held() => {}
             Stage::Held | Stage::Converted => record.stage = Stage::Prepared,
-            Stage::Installed | Stage::Paused => record = Handover { stage: Stage::Started, has_served: true, ..record },
+            Stage::Installed | Stage::Paused | Stage::Drained => {
+                record = Handover { stage: Stage::Started, has_served: true, ..record }
+            }
+            Stage::Restored => record.stage = Stage::Releasing,
             _ => {}
         }
         Ok(Some(record))

@@ -96,7 +96,11 @@ pub fn hold(record: &mut Handover) -> Result<(), Exit> {
     clear_store(service)?;
     handover::hold()?;
     let member = DataDir::at(&dir).member;
-    let last = EtcdMember::open(&member, None, &service.config)?.last_entry();
+    let etcd = EtcdMember::open(&member, None, &service.config)?;
+    if etcd.members().len() != record.boards.len() {
+        return Err(Exit::error("etcd's members have changed since the boards were prepared"));
+    }
+    let last = etcd.last_entry();
     if let Some(place) = &proposal.place {
         relocate_without_store(place, service)?;
     }
@@ -168,6 +172,7 @@ pub fn install(record: &mut Handover, founds: bool) -> Result<(), Exit> {
 pub fn start(record: &mut Handover, timeout: Duration) -> Result<(), Exit> {
     let service = Service::open("k3s")?;
     let k3s = Installation::read()?;
+    service.enable()?;
     let revision = service.start_and_ask(&|| service.local_status())?.header.unwrap_or_default().revision;
     let is_server = matches!(k3s.role, Role::Server(_));
     if is_server && (k3s.datastore(&service) != Datastore::Bramble || !matches!(facts::ask_for_bootstrap(&service), Ok(Some(_))))

@@ -38,6 +38,13 @@ pub fn check(names: &[&str], reports: &[Report], goal: Command) -> Result<(), St
     {
         return Err("some of these boards run a Bramble cluster that the others are not part of".into());
     }
+    if is_returning(reports) && boards.any(&[Stage::Started, Stage::Serving, Stage::Paused]) {
+        return Err(
+            "k3s was started by hand, so both etcd and Bramble may have new writes. To keep etcd's, run `sudo bramble k3s \
+                    step pause` and then `drain` on the boards that run Bramble"
+                .into(),
+        );
+    }
     let start = if goal == Command::Switch { Stage::Etcd } else { Stage::Bramble };
     if let Some((at, obstacle)) = boards.at(&[start]).into_iter().find_map(|at| Some((at, reports[at].obstacle.as_ref()?))) {
         return if is_returning(reports) { Ok(()) } else { Err(format!("on {}, {obstacle}", names[at])) };

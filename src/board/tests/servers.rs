@@ -294,3 +294,21 @@ fn failures_and_changes_of_mind_in_any_order() {
         world.assert_reaches(GOALS[seed as usize / 4 % 2]);
     }
 }
+
+fn reports_at(stages: [Stage; 3]) -> Vec<Report> {
+    let mut reports = World::new(0, 3).reports();
+    for (report, stage) in reports.iter_mut().zip(stages) {
+        report.record.stage = stage;
+        report.record.has_served = true;
+        report.record.log_end = Some(LogEnd { contents: Some((1, 0)), ..LogEnd::default() });
+    }
+    reports
+}
+
+#[test]
+fn stores_that_the_owner_has_both_started_are_refused() {
+    let reports = reports_at([Stage::Releasing, Stage::Started, Stage::Drained]);
+    for goal in GOALS {
+        assert!(plan::check(&NAMES[..3], &reports, goal).unwrap_err().contains("started by hand"));
+    }
+}
