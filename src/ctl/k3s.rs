@@ -144,10 +144,10 @@ struct Status {}
     note = "A board cannot check the others: follow \"Without ssh\" in the manual's migration.md."
 )]
 struct Step {
-    /// prepare, hold, convert, retire, install, start or finish
+    /// prepare, hold, convert, retire, install, start, finish; pause, drain, restore, release, join, clean; revert or resume
     #[argh(positional)]
     name: String,
-    /// for prepare: this board's folder
+    /// for prepare, this board's folder; for join, a server's ADDRESS:PORT
     #[argh(positional)]
     argument: Option<String>,
     /// how long k3s may take to become ready and to write (default: 300)

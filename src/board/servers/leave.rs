@@ -18,6 +18,7 @@ use crate::board::service::{Service, k3s};
 use crate::board::store::move_files_aside;
 use crate::board::switch::release::discard_conversion;
 use crate::board::switch::rollback::rename;
+use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::migrate::has_writes_after;
 use crate::pending_file::parent;
@@ -33,15 +34,21 @@ pub fn pause(record: &mut Handover) -> Result<(), Exit> {
 /// Turns Bramble off, and records how far its member has come. `converted` is the revision with which the cluster began.
 pub fn drain(record: &mut Handover, converted: Option<i64>) -> Result<(), Exit> {
     let service = turn_off()?;
-    let config = &service.config;
+    record.log_end = None;
+    match read_log_end(&service.config, converted) {
+        Ok(end) => record.log_end = Some(end),
+        Err(exit) => println_escaped!("Warning: this board's store cannot be used: {}.", exit.text),
+    }
+    record.enter(Stage::Drained)
+}
+
+fn read_log_end(config: &Config, converted: Option<i64>) -> Result<LogEnd, Exit> {
     let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
     let mut store = member.verify()?;
     let hash = store.view.keyspace.hash_kv(0)?.map_err(|error| Exit::error(format!("cannot hash the store: {error:?}")))?.hash;
     let is_unchanged = converted.map(|revision| has_writes_after(&mut store, revision)).transpose()? == Some(false);
     let last = store.view.applied;
-    record.log_end =
-        Some(LogEnd { term: last.term.0, index: last.index.0, contents: Some((store.stats.current, hash)), is_unchanged });
-    record.enter(Stage::Drained)
+    Ok(LogEnd { term: last.term.0, index: last.index.0, contents: Some((store.stats.current, hash)), is_unchanged })
 }
 
 /// After a reboot, Bramble would take etcd's ports.

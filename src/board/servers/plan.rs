@@ -15,6 +15,9 @@ use crate::board::k3s::journal::Command;
 /// The number of servers that a switch takes.
 pub const SERVERS: RangeInclusive<usize> = 2..=5;
 
+const IF_LOST: &str =
+    "If a board or its card is lost, see \"A board dies meanwhile\" in /usr/share/doc/bramble/docs/migration.md";
+
 /// A step, and the indexes of the boards that take it at the same time.
 pub type Round = (Step, Vec<usize>);
 
@@ -25,13 +28,13 @@ pub fn check(names: &[&str], reports: &[Report], goal: Command) -> Result<(), St
     for (name, Report { record, .. }) in names.iter().zip(reports) {
         let recorded = BTreeSet::from_iter(record.boards.iter().filter_map(|board| board.split('=').next()));
         if record.stage != Stage::Etcd && recorded != named {
-            return Err(format!("{name} belongs to these boards, so name them all: {}", record.boards.join(" ")));
+            return Err(format!("{name} belongs to these boards, so name them all: {}. {IF_LOST}", record.boards.join(" ")));
         }
     }
     let is_on_etcd = |stage| matches!(stage, Stage::Etcd | Stage::Prepared) || stage >= Stage::Reverting;
     if let Some(&at) = boards.at(&[Stage::Etcd]).first().filter(|_| !reports.iter().all(|report| is_on_etcd(report.record.stage)))
     {
-        return Err(format!("{} runs an etcd of its own, although the other boards have left theirs", names[at]));
+        return Err(format!("{} has no record of the other boards' switch. {IF_LOST}", names[at]));
     }
     if boards.any(&[Stage::Bramble])
         && reports.iter().any(|report| !(Stage::Installed..=Stage::Paused).contains(&report.record.stage))
@@ -125,6 +128,10 @@ impl Boards<'_> {
         let converted = self.0.iter().filter_map(|report| report.record.converted).max();
         if let Some(round) = self.round(Step::Pause).or_else(|| self.round(Step::Drain(converted))) {
             return Ok(Some(round));
+        }
+        // Any majority has every acknowledged write.
+        if self.0.iter().filter(|report| report.record.log_end.is_some()).count() <= self.0.len() / 2 {
+            return Err("too few of Bramble's stores can be read".into());
         }
         // k3s restores more reliably on a server that has joined no other.
         let contents = |at: usize| self.0[at].record.log_end.and_then(|end| end.contents);

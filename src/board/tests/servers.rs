@@ -312,3 +312,12 @@ fn stores_that_the_owner_has_both_started_are_refused() {
         assert!(plan::check(&NAMES[..3], &reports, goal).unwrap_err().contains("started by hand"));
     }
 }
+
+#[test]
+fn return_needs_only_a_majority_of_readable_stores() {
+    let mut reports = reports_at([Stage::Drained; 3]);
+    reports[1].record.log_end = None;
+    assert_eq!(plan::next(&reports, Command::Leave), Ok(Some((Step::Restore, vec![0]))));
+    reports[2].record.log_end = None;
+    assert!(plan::next(&reports, Command::Leave).unwrap_err().contains("too few"));
+}
