@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::leave::fixed_server;
 use super::protocol::{Membership, Report, Server, argument};
 use crate::board::cluster::install::check_is_this_board;
 use crate::board::k3s::config::{ENDPOINT, Settings};
@@ -20,7 +21,7 @@ use crate::board::switch::Wishes;
 use crate::board::switch::facts::{Board, EMBEDDED_ETCD_URL};
 use crate::board::switch::plan::{self, Own, Switch, board_of};
 use crate::board::switch::proposal::Proposal;
-use crate::config::Tls;
+use crate::config::{Tls, Url};
 use crate::go::format_bytes;
 use crate::host::crc32c::crc32c;
 use crate::host::free_bytes;
@@ -32,6 +33,10 @@ use crate::terminal::Exit;
 const COPIES: u64 = 3;
 /// The space for the new store's WAL.
 const WAL_BYTES: u64 = 128 << 20;
+/// The settings that k3s compares when a server joins an etcd. With an external datastore it does not, so they may have drifted.
+const CRITICAL: &str = "cluster-cidr cluster-dns cluster-domain disable disable-cloud-controller disable-helm-controller \
+                        disable-network-policy egress-selector-mode embedded-registry flannel-backend flannel-external-ip \
+                        flannel-ipv6-masq secrets-encryption secrets-encryption-provider service-cidr supervisor-metrics";
 
 /// The board's record. Without one, its settings tell the stage.
 pub fn record() -> Result<Handover, Exit> {
@@ -57,12 +62,17 @@ pub fn report(boards: &[roster::Board], this: &roster::Board) -> Result<Report, 
     for board in boards {
         resolve(&authority(board, "0")).map_err(|why| Exit::error(format!("{why}. Give the boards as NAME=ADDRESS")))?;
     }
-    let Installation { role, settings, .. } = Installation::read()?;
-    let port = settings.get("https-listen-port").map_or("6443", |port| &port.value);
-    let server = matches!(role, Role::Server(_))
-        .then(|| Server { authority: authority(this, port), has_joined: settings.is_on("server") });
+    let k3s = Installation::read()?;
+    let server = matches!(k3s.role, Role::Server(_)).then(|| describe_server(&k3s, boards, this)).transpose()?;
+    let is_led_elsewhere = server.as_ref().is_some_and(|server| server.follows.is_none());
     let mut report =
         Report { record: record()?, server, membership: None, obstacle: None, details: Vec::new(), risks: Vec::new() };
+    if let Some(url) = fixed_server(&k3s.settings).filter(|_| is_led_elsewhere) {
+        report.risks.push(format!(
+            "k3s's setting `server` names {url}, which is none of the other boards. Unless that leads to any server that is up, remove \
+             it: this board could not join a new etcd"
+        ));
+    }
     let checked = match report.record.stage {
         Stage::Etcd => Board::inspect().and_then(|board| check_switch(&board, &mut report)),
         Stage::Bramble => Board::inspect().and_then(|board| check_leave(&board, &mut report)),
@@ -71,6 +81,30 @@ pub fn report(boards: &[roster::Board], this: &roster::Board) -> Result<Report, 
     // The coordinator says that for all boards.
     report.obstacle = checked.err().map(|exit| exit.text.replace(". Nothing was changed", ""));
     Ok(report)
+}
+
+fn describe_server(k3s: &Installation, boards: &[roster::Board], this: &roster::Board) -> Result<Server, Exit> {
+    let settings = &k3s.settings;
+    let addresses = |authority: &str| resolve(authority).unwrap_or_default().into_iter().map(|address| address.ip());
+    let url = fixed_server(settings).and_then(|url| Url::parse(url.trim_end_matches('/')).ok());
+    let named = Vec::from_iter(url.iter().flat_map(|url| addresses(&url.host)));
+    let is_named = |board: &roster::Board| addresses(&authority(board, "0")).any(|address| named.contains(&address));
+    let value = |name| Vec::from_iter(settings.list(name, None).iter().map(|setting| setting.value.as_str())).join(",");
+    let critical = CRITICAL.split(' ').map(|name| match name {
+        "disable" => (format!("{name}=servicelb"), value(name).contains("servicelb").to_string()),
+        _ => (name.to_owned(), if settings.is_on(name) { value(name) } else { String::new() }),
+    });
+    Ok(Server {
+        authority: authority(this, settings.get("https-listen-port").map_or("6443", |port| &port.value)),
+        has_joined: settings.is_on("server"),
+        follows: boards.iter().position(|board| board.name != this.name && is_named(board)),
+        has_reached: match k3s.datastore(&Service::inspect()?) {
+            Datastore::Bramble => Some(Command::Switch),
+            Datastore::Etcd(_) => Some(Command::Leave),
+            _ => None,
+        },
+        critical: critical.collect(),
+    })
 }
 
 fn authority(board: &roster::Board, port: &str) -> String {
@@ -90,7 +124,7 @@ pub fn propose(board: &Board) -> Result<(PathBuf, Proposal), Exit> {
 fn check_switch(board: &Board, report: &mut Report) -> Result<(), Exit> {
     let (_, proposal) = propose(board)?;
     report.details = proposal.details;
-    report.risks = proposal.risks;
+    report.risks.extend(proposal.risks);
     report.membership = Some(ask_datastore(board, EMBEDDED_ETCD_URL, &board.etcd_tls(), board_of)?);
     Ok(())
 }

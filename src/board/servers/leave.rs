@@ -185,6 +185,14 @@ pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()
     release(record, timeout)
 }
 
+/// The value of `server`, if it overrides the file that [`join`] writes.
+pub fn fixed_server(settings: &Settings) -> Option<&str> {
+    settings
+        .get("server")
+        .filter(|server| server.origin > Origin::DropIn(join_file(settings)))
+        .map(|server| server.value.as_str())
+}
+
 fn join_file(settings: &Settings) -> PathBuf {
     settings.drop_in_dir.join("bramble-join.yaml")
 }

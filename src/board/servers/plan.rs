@@ -52,7 +52,29 @@ pub fn check(names: &[&str], reports: &[Report], goal: Command) -> Result<(), St
     if let Some((at, obstacle)) = boards.at(&[start]).into_iter().find_map(|at| Some((at, reports[at].obstacle.as_ref()?))) {
         return if is_returning(reports) { Ok(()) } else { Err(format!("on {}, {obstacle}", names[at])) };
     }
+    check_servers(names, reports, goal)?;
     if boards.all(&[start]) { check_members(names, reports) } else { Ok(()) }
+}
+
+/// Boards without a record must use the datastore of their stage, and must be able to join each other before they leave Bramble.
+fn check_servers(names: &[&str], reports: &[Report], goal: Command) -> Result<(), String> {
+    let servers = Vec::from_iter(names.iter().zip(reports).filter_map(|(name, report)| Some((name, report.server.as_ref()?))));
+    let end = if goal == Command::Switch { Stage::Bramble } else { Stage::Etcd };
+    let is_leaving = goal == Command::Leave && Boards(reports).all(&[Stage::Bramble]);
+    for (name, server) in &servers {
+        if Boards(reports).all(&[end]) && server.has_reached != Some(goal) {
+            return Err(format!(
+                "k3s on {name} has a datastore that this command does not move: see `sudo bramble k3s status` there"
+            ));
+        }
+        let (first_name, first) = servers[0];
+        if let Some((setting, _)) = server.critical.iter().find(|own| is_leaving && !first.critical.contains(own)) {
+            return Err(format!(
+                "k3s's setting {setting} differs between {first_name} and {name}, which etcd's servers refuse: align it"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Each member of the cluster must be one of the boards.
@@ -141,17 +163,19 @@ impl Boards<'_> {
         Ok(Some((if self.0[seed].record.stage == Stage::Restored { Step::Release } else { Step::Restore }, vec![seed])))
     }
 
-    /// The steps after the first start on etcd. etcd takes one learner at a time.
+    /// The steps after the first start on etcd, which takes one learner at a time. A server that fails to join delays only its followers.
     fn complete_etcd(self) -> Option<Round> {
         let starting = self.at(&[Stage::Reverted, Stage::Releasing]);
-        if !starting.is_empty() {
-            return Some((Step::Release, starting));
-        }
         let running = self.at(&[Stage::Released]).into_iter().find_map(|at| self.0[at].server.as_ref());
-        let waiting = self.at(&[Stage::Drained, Stage::Restored]).into_iter();
-        match running.zip(waiting.min_by_key(|at| self.0[*at].server.as_ref().map(|server| server.has_joined))) {
+        let is_blocked = |at: &usize| {
+            let followed = self.0[*at].server.as_ref().and_then(|server| self.0.get(server.follows?));
+            followed.is_some_and(|report| report.record.stage != Stage::Released)
+        };
+        let next = self.at(&[Stage::Drained, Stage::Restored]).into_iter().min_by_key(is_blocked);
+        match running.zip(next.filter(|at| starting.is_empty() || !is_blocked(at))) {
             Some((server, at)) => Some((Step::Join(server.authority.clone()), vec![at])),
-            None => self.round(Step::Clean),
+            None if starting.is_empty() => self.round(Step::Clean),
+            None => Some((Step::Release, starting)),
         }
     }
 

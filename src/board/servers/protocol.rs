@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::board::k3s::handover::{Handover, Stage};
+use crate::board::k3s::journal::Command;
 use crate::board::pki::roster::Board;
 
 /// The board's first line. Both ends must be of the same release.
@@ -120,13 +121,19 @@ pub struct Report {
     pub risks: Vec<String>,
 }
 
-/// The settings of a k3s server that decide its turn in a return to etcd.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// The settings of a k3s server that the plan depends on.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Server {
     /// The host and the port at which other servers join it.
     pub authority: String,
     /// It has the setting `server`, and so depends on another one.
     pub has_joined: bool,
+    /// The board that this setting names, if Bramble's file cannot override it.
+    pub follows: Option<usize>,
+    /// The command whose goal is its present datastore.
+    pub has_reached: Option<Command>,
+    /// The name and the value of each setting that must match when it joins an etcd.
+    pub critical: Vec<(String, String)>,
 }
 
 /// A member's view of its cluster.

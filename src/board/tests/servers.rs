@@ -70,8 +70,9 @@ impl World {
     }
 
     fn reports(&self) -> Vec<Report> {
-        let report = |at| {
-            let server = Some(Server { authority: String::new(), has_joined: at != 1 });
+        let report = |at: usize| {
+            let has_reached = Some(if self.boards[at].etcd.is_some() { Command::Leave } else { Command::Switch });
+            let server = Some(Server { has_joined: at != 1, has_reached, ..Server::default() });
             Report { record: self.record(at), server, membership: None, obstacle: None, details: Vec::new(), risks: Vec::new() }
         };
         (0..self.boards.len()).map(report).collect()
@@ -320,4 +321,23 @@ fn return_needs_only_a_majority_of_readable_stores() {
     assert_eq!(plan::next(&reports, Command::Leave), Ok(Some((Step::Restore, vec![0]))));
     reports[2].record.log_end = None;
     assert!(plan::next(&reports, Command::Leave).unwrap_err().contains("too few"));
+}
+
+#[test]
+fn server_joins_after_the_one_that_it_names_but_awaits_no_other() {
+    for (last, follows, expected) in [(Stage::Drained, Some(2), 2), (Stage::Releasing, Some(2), 2), (Stage::Releasing, None, 1)] {
+        let mut reports = reports_at([Stage::Released, Stage::Drained, last]);
+        reports[1].server.as_mut().unwrap().follows = follows;
+        assert_eq!(plan::next(&reports, Command::Leave).unwrap().unwrap().1, [expected]);
+    }
+}
+
+#[test]
+fn servers_with_other_settings_or_datastores_are_refused() {
+    let mut reports = reports_at([Stage::Bramble; 3]);
+    reports[2].server.as_mut().unwrap().critical.push(("embedded-registry".into(), "true".into()));
+    assert!(
+        plan::check(&NAMES[..3], &reports, Command::Leave).unwrap_err().contains("embedded-registry differs between a and c")
+    );
+    assert!(plan::check(&NAMES[..3], &reports, Command::Switch).unwrap_err().contains("k3s on a has a datastore"));
 }
