@@ -1,9 +1,11 @@
 //! One board's steps from Bramble to the embedded etcd: to its old members if nothing was written since, or else to a new one.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::{Command, ExitStatus, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use super::enter::Scratch;
 use crate::backup::{StoppedMember, scratch_dir};
@@ -95,30 +97,38 @@ pub fn restore(record: &mut Handover, timeout: Duration) -> Result<(), Exit> {
 }
 
 /// Runs k3s with its unit's flags and variables. It refuses `server`, and with S3 on would take the path for an object.
+///
+/// The flags may hold the token, which k3s hides from `ps`, but a wrapper such as `timeout` would not.
 fn reset_cluster(k3s: &Installation, snapshot: &Path, timeout: Duration) -> Result<(), Exit> {
     let settings = &k3s.settings;
-    let mut command = Command::new("timeout");
-    command
-        .args(["--kill-after=10", &timeout.as_secs().to_string(), settings.program().map_err(Exit::error)?])
-        .args(&settings.command[1..]);
-    command.args([
-        "--server=",
-        "--etcd-s3=false",
-        "--cluster-reset",
-        &format!("--cluster-reset-restore-path={}", snapshot.display()),
-    ]);
+    // k3s refuses two forms of one flag.
+    let is_overridden = |word: &str| matches!(word.trim_start_matches('-').split_once('='), Some(("s" | "l", _)));
+    let mut command = Command::new(settings.program().map_err(Exit::error)?);
+    command.args(settings.command[1..].iter().filter(|word| !is_overridden(word)));
+    command.args(["--server=", "--log=", "--etcd-s3=false", "--cluster-reset"]);
+    command.arg(format!("--cluster-reset-restore-path={}", snapshot.display()));
     command.args(missing_token(k3s).map(|file| format!("--token-file={}", file.display())));
-    let output = command.envs(settings.environment.iter().cloned()).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| Exit::error(format!("cannot run k3s: {error}")))?;
-    if output.status.success() {
+    command.envs(settings.environment.iter().cloned());
+    let (status, log) = run_logged(command, &snapshot.with_extension("log"), timeout)
+        .map_err(|error| Exit::error(format!("cannot run k3s: {error}")))?;
+    // k3s exits with 0 after a signal too.
+    if status.success() && log.contains("membership has been reset") {
         return Ok(());
     }
-    let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    Err(Exit::error(format!(
-        "`k3s server --cluster-reset` has failed ({}): {}",
-        output.status,
-        log.lines().last().unwrap_or_default()
-    )))
+    let last_line = log.lines().last().unwrap_or_default();
+    Err(Exit::error(format!("`k3s server --cluster-reset` has not finished ({status}): {last_line}")))
+}
+
+/// Runs `command` with its output in the file `log`, which it returns too. Kills it after `timeout`.
+fn run_logged(mut command: Command, log: &Path, timeout: Duration) -> io::Result<(ExitStatus, String)> {
+    let file = File::create(log)?;
+    let mut child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?;
+    let started = Instant::now();
+    while child.try_wait()?.is_none() && started.elapsed() < timeout {
+        sleep(Duration::from_millis(100));
+    }
+    child.kill()?;
+    Ok((child.wait()?, String::from_utf8_lossy(&fs::read(log)?).into_owned()))
 }
 
 /// The file with the token, unless k3s's settings name one.
