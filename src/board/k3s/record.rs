@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde::{Deserialize, Serialize};
 
+use super::config::{Origin, Settings};
 use super::drop_in;
 use super::installation::Installation;
 use crate::backup::Attachment;
@@ -19,7 +20,9 @@ pub const PATH: &str = "/var/lib/rancher/k3s/server/bramble-installation.json";
 const FORMAT_VERSION: u32 = 1;
 /// The settings that another server must not copy. A star matches any ending.
 const PER_NODE: &str =
-    "advertise-address bind-address cluster-init config* data-dir datastore-* etcd-* flannel-iface node-* server token* url";
+    "advertise-address bind-address cluster-init config* data-dir datastore-* etcd-* flannel-iface i node-* server token* url";
+/// The shared settings that must not reach a terminal.
+const SECRET: [&str; 2] = ["agent-token", "vpn-auth"];
 
 /// The record. One from a backup is untrusted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,21 +66,34 @@ impl Record {
         serde_json::from_slice(file.contents()).ok().filter(|record: &Record| record.version == FORMAT_VERSION)
     }
 
-    /// Describes a server that matches an installed one. The settings of its files become flags, except those of its own node.
-    pub fn for_further_server(k3s: &Installation, service: &Service) -> Record {
-        let record = Record::of(k3s, service);
-        let is_shared = |name: &&str| {
-            !PER_NODE.split(' ').any(|own| own.strip_suffix('*').map_or(*name == own, |start| name.starts_with(start)))
-        };
-        let flags_of = |name| k3s.settings.list(name, None).into_iter().map(move |setting| format!("--{name}={}", setting.value));
-        let mut variables = record.variables;
-        variables
-            .retain(|name, _| name.strip_prefix("K3S_").is_none_or(|name| is_shared(&&*name.to_lowercase().replace('_', "-"))));
-        Record {
-            flags: k3s.settings.flag_names().into_iter().filter(is_shared).flat_map(flags_of).collect(),
-            variables,
-            ..record
+    /// Splits the `settings` that other servers share into a record without secrets, and a configuration file with the rest. The keys
+    /// of files stay in a file, because k3s tolerates unknown ones only there.
+    pub fn for_further_server(mut self, settings: &Settings) -> (Record, String) {
+        let mut file = String::new();
+        self.flags.clear();
+        let mut names = settings.flag_names();
+        names.extend(SECRET);
+        for name in names.into_iter().filter(|name| is_shared(name)) {
+            let list = settings.list(name, None);
+            let values = Vec::from_iter(list.iter().map(|setting| setting.value.as_str()));
+            if list.iter().all(|setting| setting.origin == Origin::Flag && !SECRET.contains(&name)) {
+                self.flags.extend(values.iter().map(|value| format!("--{name}={value}")));
+            } else {
+                let quoted = Vec::from_iter(values.iter().map(crate::json::to_string));
+                let value = if let [only] = &quoted[..] { only.clone() } else { format!("[{}]", quoted.join(", ")) };
+                file += &format!("{name}: {value}\n");
+            }
         }
+        self.variables.retain(|variable, _| {
+            let name = variable.strip_prefix("K3S_").map(|name| name.to_lowercase().replace('_', "-"));
+            name.is_none_or(|name| is_shared(&name) && !SECRET.contains(&name.as_str()))
+        });
+        for (_, url) in self.variables.iter_mut().filter(|(name, _)| name.to_ascii_uppercase().ends_with("_PROXY")) {
+            if let Some(end) = url.rfind('@') {
+                url.replace_range(url[..end].find("//").map_or(0, |at| at + 2)..end, "USER:PASSWORD");
+            }
+        }
+        (self, file)
     }
 
     /// The record as a carried file.
@@ -95,6 +111,10 @@ impl Record {
         let flags: String = self.flags.iter().map(|flag| format!(" {}", shell_argument(flag))).collect();
         format!("curl -sfL https://get.k3s.io | {assignments}sh -s - server{flags}")
     }
+}
+
+fn is_shared(name: &str) -> bool {
+    !PER_NODE.split(' ').any(|own| own.strip_suffix('*').map_or(name == own, |start| name.starts_with(start)))
 }
 
 /// Whether k3s's installer writes this variable to the unit's file, and the record needs it.
@@ -128,6 +148,19 @@ mod tests {
     fn format_1_is_read_and_written() {
         assert_eq!(parse(FORMAT_1).unwrap().to_file().unwrap().contents(), FORMAT_1.as_bytes());
         assert_eq!(parse(&FORMAT_1.replace(":1,", ":2,")), None);
+    }
+
+    #[test]
+    fn further_server_gets_secrets_and_the_keys_of_files_in_a_file() {
+        let main = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&main, "disable: [a, b]\nnode-name: pi1").unwrap();
+        let variables = [("K3S_AGENT_TOKEN", "hush"), ("HTTP_PROXY", "http://me:hush@proxy")].map(|(a, b)| (a.into(), b.into()));
+        let command = format!("/k3s server -c {} -i 10.0.0.1 --vpn-auth hush --tls-san x", main.path().display());
+        let settings = Settings::of(&command, &variables).unwrap();
+        let (record, file) = Record { variables: variables.into(), ..parse(FORMAT_1).unwrap() }.for_further_server(&settings);
+        assert_eq!(record.flags, ["--tls-san=x"]);
+        assert_eq!(Vec::from_iter(record.variables.values()), ["http://USER:PASSWORD@proxy"]);
+        assert_eq!(file, "agent-token: \"hush\"\ndisable: [\"a\", \"b\"]\nvpn-auth: \"hush\"\n");
     }
 
     #[test]

@@ -79,7 +79,7 @@ fn serve() -> Result<(), Exit> {
         match request {
             Request::Inspect { boards, this } => respond(inspect::named(&boards, this)),
             Request::Invite => respond(invitation::issue()),
-            Request::Accept { token } => respond(invitation::accept(&token)),
+            Request::Accept(invitation) => respond(invitation::accept(invitation)),
             Request::Claim if !has_claimed => {
                 has_claimed = true;
                 respond(claim().and_then(|()| inspect::record()));

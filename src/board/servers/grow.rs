@@ -12,14 +12,13 @@ pub fn invite(boards: &Surveyed, names: &[&str], ssh: &Ssh) {
     let guests = Vec::from_iter(boards.others.iter().filter(|board| names.contains(&board.name.as_str())));
     let Some(server) = boards.k3s_servers.first().filter(|_| !guests.is_empty()) else { return };
     let warn = |exit: Exit| println_escaped!("Warning: cannot pass k3s's token on: {}.", exit.text);
-    let Invitation { token, installer_line } =
-        match Session::open(ssh, server).and_then(|mut session| session.call(&Request::Invite)) {
-            Ok(invitation) => invitation,
-            Err(exit) => return warn(exit),
-        };
+    let invitation: Invitation = match Session::open(ssh, server).and_then(|mut session| session.call(&Request::Invite)) {
+        Ok(invitation) => invitation,
+        Err(exit) => return warn(exit),
+    };
     let mut ready = Vec::new();
     for board in guests {
-        match Session::open(ssh, board).and_then(|mut session| session.call(&Request::Accept { token: token.clone() })) {
+        match Session::open(ssh, board).and_then(|mut session| session.call(&Request::Accept(invitation.clone()))) {
             Ok(true) => ready.push(board.name.as_str()),
             Ok(false) => {}
             Err(exit) => warn(exit),
@@ -27,6 +26,6 @@ pub fn invite(boards: &Surveyed, names: &[&str], ssh: &Ssh) {
     }
     if !ready.is_empty() {
         println_lossy!("k3s's token is in place on {}. To make such a board a further server, run there:", ready.join(", "));
-        println_escaped!("  {installer_line}");
+        println_escaped!("  {}", invitation.installer_line);
     }
 }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::invitation::Invitation;
 use crate::board::k3s::handover::{Handover, Stage};
 use crate::board::k3s::journal::Command;
 use crate::board::pki::roster::Board;
@@ -101,9 +102,7 @@ pub enum Request {
     /// Returns an invitation for a further server.
     Invite,
     /// Returns whether the board can become one, and now has the token.
-    Accept {
-        token: String,
-    },
+    Accept(Invitation),
 }
 
 /// A board before the command.
