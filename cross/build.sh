@@ -76,6 +76,10 @@ export CARGO_PROFILE_DEV_OPT_LEVEL=0
 # A position-independent executable gets a random address (ASLR). rustc makes static ones only on x86-64.
 flags="$flags -Clink-self-contained=no -Clink-arg=-pie"
 case $target in
+x86_64-*)
+    # This binary is the largest. A profiler needs the tables.
+    [ "$profile" != release ] || flags="$flags -Clink-arg=-Wl,-T,cross/no-unwind.ld"
+    ;;
 aarch64-*)
     # The Cortex-A53 (Pi 3, Zero 2) needs the linker's workaround for erratum 843419, which Zig's driver does not offer. Rust's own
     # linker does, and uses the C library that comes with the standard library.
