@@ -183,7 +183,7 @@ soak-lab: $(if $(AT),,static) oracle last-package
 	tests/lab/run.sh $(TARGET_DIR)/lab/dist/*.deb $(LAST_PACKAGE) $(TASKS)
 # The suite preloads a library, which the static binary would ignore.
 soak-switch: toolchain oracle $(if $(KUBE_BIN),,oracle-kube)
-	tests/oracle/build.sh kine
+	tests/oracle/build.sh kine etcd35 etcd36
 	$(CARGO) build --locked --profile test --bin bramble --examples
 	rm -rf $(TARGET_DIR)/switch && mkdir $(TARGET_DIR)/switch && strip -o $(TARGET_DIR)/switch/bramble $(TARGET_DIR)/debug/bramble
 	CARGO_TARGET_DIR=$(TARGET_DIR)/switch $(PACK_NATIVE) $(TARGET_DIR)/switch/bramble

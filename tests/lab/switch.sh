@@ -2,14 +2,15 @@
 # Takes a k3s.service of real kine or etcd, and kube-apiserver, to Bramble and back, under real systemd.
 # Usage, as root: switch.sh PACKAGE.deb [SCENARIO...]. The default is all scenarios. Each starts with a new card.
 #
-# The package's binary must be linked dynamically, so that a preloaded library can kill it at each step. ETCD_BIN names the directory
-# of etcd, etcdctl and kine, and KUBE_BIN that of kube-apiserver and kubectl.
+# For the kill-* scenarios, the package's binary must be linked dynamically, so that a preloaded library can kill it at each step.
+# ETCD_BIN names the directory of etcd, etcd35, etcd36, etcdctl, etcdutl and kine, and KUBE_BIN that of kube-apiserver and kubectl.
 set -Eeuo pipefail
 
 here=$(dirname "$(realpath "$0")")
 etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
 kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
-all=(sqlite etcd fresh bloated refusals rollback-sqlite rollback-etcd kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd)
+all=(sqlite etcd fresh bloated refusals rollback-sqlite rollback-etcd kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd
+    servers-etcd35 servers-etcd36 servers-failures servers-power-cuts servers-by-hand servers-dead-board)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
 # shellcheck source=tests/lab/owner.sh
@@ -18,6 +19,8 @@ all=(sqlite etcd fresh bloated refusals rollback-sqlite rollback-etcd kill-sqlit
 . "$here/checks.sh"
 # shellcheck source=tests/lab/tasks/switch.sh
 . "$here/tasks/switch.sh"
+# shellcheck source=tests/lab/tasks/servers.sh
+. "$here/tasks/servers.sh"
 
 # One certificate serves the embedded etcd, its clients and kube-apiserver.
 create_pki() (
@@ -25,7 +28,8 @@ create_pki() (
     cd "$box/pki"
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.crt
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=node -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE \
-        -addext subjectAltName=IP:127.0.0.1 -addext extendedKeyUsage=serverAuth,clientAuth -keyout node.key -out node.crt
+        -addext subjectAltName=IP:127.0.0.1,IP:10.77.1.11,IP:10.77.1.12,IP:10.77.1.13 \
+        -addext extendedKeyUsage=serverAuth,clientAuth -keyout node.key -out node.crt
 )
 
 [ -f "${1:-}" ] || fail "usage: switch.sh PACKAGE.deb [SCENARIO...], with scenarios from: ${all[*]}"

@@ -5,14 +5,20 @@
 #   no-apiserver  runs only the datastore, which makes a start fast
 #   exit          exits at once if the datastore is external
 #   unready       serves, but never reports that it is ready, if the datastore is external
+#   no-reset      exits with 0 before --cluster-reset has finished
+#   etcd          names the program in /lab/etcd that stands for the embedded etcd
 
 pki=/lab/pki
+node_ip=$(hostname -I | cut -d' ' -f1)
+etcd_name=$HOSTNAME-5d41402a
+peer_url=https://$node_ip:2380
+etcd_client=("--cacert=$pki/ca.crt" "--cert=$pki/node.crt" "--key=$pki/node.key")
 
-# k3s's order: an initialised etcd, the endpoint, cluster-init, and last SQLite.
+# k3s's order: an initialised etcd, the endpoint, cluster-init or server, and last SQLite.
 choose_datastore() {
     local endpoint
     endpoint=$(setting datastore-endpoint)
-    if [[ -d $server/db/etcd/member/wal || -z $endpoint && $(setting cluster-init) == true ]]; then
+    if [[ -d $server/db/etcd/member/wal || -z $endpoint && ($(setting cluster-init) == true || -n $(setting server)) ]]; then
         echo etcd
     elif [[ -z $endpoint || $endpoint == sqlite:// ]]; then
         echo sqlite
@@ -21,17 +27,59 @@ choose_datastore() {
     fi
 }
 
+# Asks the etcd of the server that the setting `server` names.
+ask_server() {
+    etcdctl "${etcd_client[@]}" --endpoints="$(setting server | sed 's/:6443$/:2379/')" "$@"
+}
+
+# Adds this server as a learner, unless an earlier start has. Prints the members for --initial-cluster.
+join_etcd() {
+    [ -n "$(setting token)$(setting token-file)" ] || { echo "token is required to join a cluster" >&2 && exit 1; }
+    until [[ $(ask_server member list) == *$peer_url* ]]; do
+        ask_server member add "$etcd_name" --learner --peer-urls="$peer_url" >&2 || sleep 1
+    done
+    ask_server member list | awk -F', ' -v own="$etcd_name" '{ print ($3 ? $3 : own) "=" $4 }' | paste -sd,
+}
+
+promote() {
+    local id
+    while id=$(ask_server member list | awk -F', ' -v url="$peer_url" '$4 == url && $6 == "true" { print $1 }') && [ -n "$id" ]; do
+        ask_server member promote "$id" || sleep 0.5
+    done
+}
+
 start_etcd() {
     local tls=$server/tls/etcd
+    local members=$etcd_name=$peer_url
+    local state=new
     install -D -m 600 $pki/ca.crt "$tls/server-ca.crt"
     install -m 600 $pki/node.crt "$tls/client.crt"
     install -m 600 $pki/node.key "$tls/client.key"
-    env -u NOTIFY_SOCKET etcd --name="$HOSTNAME-5d41402a" --data-dir="$server/db/etcd" --log-level=warn --listen-client-urls=https://127.0.0.1:2379 \
-        --advertise-client-urls=https://127.0.0.1:2379 --listen-peer-urls=https://127.0.0.1:2380 \
-        --initial-advertise-peer-urls=https://127.0.0.1:2380 --initial-cluster="$HOSTNAME-5d41402a=https://127.0.0.1:2380" \
+    rm -f "$server/db/reset-flag"
+    if [[ ! -d $server/db/etcd/member/wal && -n $(setting server) ]]; then
+        members=$(join_etcd)
+        state=existing
+    fi
+    env -u NOTIFY_SOCKET "/lab/etcd/$(cat /etc/lab/etcd 2>/dev/null || echo etcd)" --name="$etcd_name" --data-dir="$server/db/etcd" \
+        --log-level=warn --listen-client-urls=https://0.0.0.0:2379 --advertise-client-urls="https://$node_ip:2379" \
+        --{listen,initial-advertise}-peer-urls="$peer_url" --initial-cluster="$members" --initial-cluster-state=$state \
         --{,peer-}cert-file=$pki/node.crt --{,peer-}key-file=$pki/node.key --{,peer-}trusted-ca-file=$pki/ca.crt \
-        --{,peer-}client-cert-auth --heartbeat-interval=20 --election-timeout=200 &
-    printf '%s\n' --endpoints=https://127.0.0.1:2379 --cacert=$pki/ca.crt --cert=$pki/node.crt --key=$pki/node.key >/run/k3s/flags
+        --{,peer-}client-cert-auth --heartbeat-interval=50 --election-timeout=500 &
+    [ -z "$(setting server)" ] || promote &
+    printf '%s\n' --endpoints=https://127.0.0.1:2379 "${etcd_client[@]}" >/run/k3s/flags
+}
+
+# With k3s's conditions. Its flag appears before the restore is complete.
+reset_cluster() {
+    [ -z "$(setting server)$(setting datastore-endpoint)" ] || { echo "cannot reset with a server or an endpoint" && exit 1; }
+    [ ! -e "$server/db/reset-flag" ] || { echo "the cluster has already been reset" && exit 1; }
+    [[ $(setting etcd-s3) != true ]] || { echo "cannot read the snapshot" && exit 1; }
+    touch "$server/db/reset-flag"
+    [ ! -e "$server/db/etcd" ] || mv "$server/db/etcd" "$server/db/etcd-old-$EPOCHSECONDS"
+    etcdutl snapshot restore "$(setting cluster-reset-restore-path)" --data-dir="$server/db/etcd" --name="$etcd_name" \
+        --initial-cluster="$etcd_name=$peer_url" --initial-advertise-peer-urls="$peer_url"
+    [ -e /etc/lab/no-reset ] || echo "etcd's membership has been reset"
+    exit
 }
 
 start_kine() {
@@ -41,6 +89,7 @@ start_kine() {
 
 start_datastore() {
     mkdir -p "$server"
+    [ "$(setting cluster-reset)" != true ] || reset_cluster
     choose_datastore >/run/k3s/datastore
     case $(</run/k3s/datastore) in
     etcd) start_etcd ;;
@@ -63,7 +112,7 @@ start_apiserver() {
     local store
     mapfile -t store < <(sed 's/^--endpoints/--etcd-servers/; s/^--cacert/--etcd-cafile/; s/^--\(cert\|key\)=/--etcd-\1file=/' /run/k3s/flags)
     echo admin,admin,admin,system:masters >/run/k3s/tokens.csv
-    env -u NOTIFY_SOCKET /lab/kube/kube-apiserver "${store[@]}" --etcd-compaction-interval=5s --bind-address=127.0.0.1 --advertise-address=10.77.1.11 \
+    env -u NOTIFY_SOCKET /lab/kube/kube-apiserver "${store[@]}" --etcd-compaction-interval=5s --bind-address=127.0.0.1 --advertise-address="$node_ip" \
         --service-cluster-ip-range=10.96.0.0/16 --tls-cert-file=$pki/node.crt --tls-private-key-file=$pki/node.key \
         --token-auth-file=/run/k3s/tokens.csv --authorization-mode=RBAC --service-account-issuer=https://kubernetes.default.svc \
         --service-account-key-file=$pki/node.key --service-account-signing-key-file=$pki/node.key &
@@ -74,7 +123,12 @@ start_apiserver() {
 
 # Runs between the bootstrap and the report of readiness.
 start_kubernetes() {
-    [ -e /etc/lab/no-apiserver ] || start_apiserver
+    if [ -e /etc/lab/no-apiserver ]; then
+        # shellcheck disable=SC2034 # the k3s script writes this key
+        heartbeat=/registry/leases/kube-node-lease/$HOSTNAME
+    else
+        start_apiserver
+    fi
     datastore put "/registry/lab/$HOSTNAME" "$EPOCHREALTIME"
     [[ ! -e /etc/lab/unready || $(</run/k3s/datastore) != external ]] || sleep infinity
 }
