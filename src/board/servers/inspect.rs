@@ -3,10 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::leave::fixed_server;
 use super::protocol::{Membership, Report, Server, argument};
 use crate::board::cluster::install::check_is_this_board;
-use crate::board::k3s::config::{ENDPOINT, Settings};
+use crate::board::k3s::config::{ENDPOINT, Origin, Settings};
 use crate::board::k3s::datastore::Datastore;
 use crate::board::k3s::facts::API_SERVERS;
 use crate::board::k3s::handover::{Handover, Stage};
@@ -105,6 +104,19 @@ fn describe_server(k3s: &Installation, boards: &[roster::Board], this: &roster::
         },
         critical: critical.collect(),
     })
+}
+
+/// The value of `server`, if it overrides the [`join_file`].
+fn fixed_server(settings: &Settings) -> Option<&str> {
+    settings
+        .get("server")
+        .filter(|server| server.origin > Origin::DropIn(join_file(settings)))
+        .map(|server| server.value.as_str())
+}
+
+/// The configuration file that makes k3s join a new etcd.
+pub fn join_file(settings: &Settings) -> PathBuf {
+    settings.drop_in_dir.join("bramble-join.yaml")
 }
 
 fn authority(board: &roster::Board, port: &str) -> String {

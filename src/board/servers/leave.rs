@@ -8,6 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::enter::Scratch;
+use super::inspect::join_file;
 use crate::backup::{StoppedMember, scratch_dir};
 use crate::board::folder::{self, DROP_IN, INSTALLED};
 use crate::board::k3s::config::{Origin, Settings};
@@ -193,18 +194,6 @@ pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()
     }
     k3s.drop_in.write(&k3s.drop_in.without_datastore())?;
     release(record, timeout)
-}
-
-/// The value of `server`, if it overrides the file that [`join`] writes.
-pub fn fixed_server(settings: &Settings) -> Option<&str> {
-    settings
-        .get("server")
-        .filter(|server| server.origin > Origin::DropIn(join_file(settings)))
-        .map(|server| server.value.as_str())
-}
-
-fn join_file(settings: &Settings) -> PathBuf {
-    settings.drop_in_dir.join("bramble-join.yaml")
 }
 
 /// Moves Bramble's store aside, and removes the settings of its cluster.
