@@ -79,8 +79,7 @@ there_and_back() {
         head -c 1000000 /dev/urandom | datastore --command-timeout=60s put "/large/$n" >/dev/null
     done
     create_kubernetes_objects before
-    echo '{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "old", "finalizers": ["wrangler.cattle.io/managed-etcd-controller"]}}' |
-        kubectl create -f -
+    create_old_node
     refused pi2 'sudo bramble k3s switch --yes' "bramble k3s switch $BOARDS --ssh\$"
     while_writing on "$2" "$SWITCH_ALL"
     check_servers external

@@ -156,10 +156,17 @@ scenario_sqlite() {
     check_kubernetes on-bramble-again
 }
 
+# Creates the Node `old`, whose deletion would wait for a controller that ends with the embedded etcd.
+create_old_node() {
+    echo '{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "old", "finalizers": ["wrangler.cattle.io/managed-etcd-controller"]}}' |
+        kubectl create -f -
+}
+
 scenario_etcd() {
     set_up_k3s etcd
     said 'another server uses port 2379'
     create_kubernetes_objects on-etcd
+    create_old_node
     changes_nothing on pi1 'sudo bramble k3s switch --dry-run'
     on pi1 'sudo systemctl stop k3s'
     printf 'etcd-expose-metrics: true\netcd-arg: [quota-backend-bytes=900000000, snapshot-count=5]\n' >>"$box/pi1/etc/rancher/k3s/config.yaml"
@@ -167,7 +174,7 @@ scenario_etcd() {
     on pi1 "$SWITCH; bramble status -w json --endpoints=http://$(address pi1):2381"
     said '"quotaBytes":900000000'
     said 'Not carried over: the etcd-arg snapshot-count'
-    said 'After an embedded etcd'
+    kubectl delete node old --timeout=30s
     check_switched
     checksums $SERVER/db/etcd | diff "$box/old" - || fail "the switch should not change etcd's files"
     check_kubernetes on-bramble
