@@ -36,7 +36,9 @@ pub fn headline(measured: &Measured) -> Option<String> {
         row("The same on a fast disk, with etcd's faster `--listen-client-http-urls`", &BOTH, |store| {
             measured.kubernetes(if store == Store::Etcd { Store::EtcdGrpcOnly } else { store }, "update_rate")
         }),
-        row("Puts a second, 1000 clients", &BOTH, |store| measured.one_member("put-1000", store, "per_second")),
+        row("Puts a second from 1000 clients of etcd's `benchmark`", &BOTH, |store| {
+            measured.one_member.median("put-1000", Generator::Benchmark, store, "per_second")
+        }),
         row("Device writes under an idle Kubernetes control plane, GB a day", &BOTH, wear("gb_per_day")),
         row("Device flushes a minute meanwhile", &BOTH, wear("flushes_per_minute")),
         reports::silent_leader(),
