@@ -33,6 +33,14 @@ impl SimRandom {
     }
 }
 
+/// The seeds of a random test: `RUNS` of them, from `SEED` on.
+#[cfg(test)]
+pub(crate) fn seeds(default_runs: u64) -> std::ops::Range<u64> {
+    let variable = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let first = variable("SEED", 1);
+    first..first + variable("RUNS", default_runs)
+}
+
 impl Random for SimRandom {
     fn next_u64(&self) -> u64 {
         let mut state = lock(&self.0);

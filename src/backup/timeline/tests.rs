@@ -12,7 +12,7 @@ use crate::backup::retention;
 use crate::backup::succession::{NextState, Standing, Succession};
 use crate::config::KeptPeriods;
 use crate::host::Random as _;
-use crate::host::sim::SimRandom;
+use crate::host::sim::{self, SimRandom};
 use crate::server::{RESTORE_MARGIN, Skip};
 
 const START: u64 = 1_800_000_000;
@@ -308,9 +308,7 @@ impl World {
 
 #[test]
 fn every_reader_gets_the_models_answer_and_the_span_is_kept() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first = number("SEED", 1);
-    for seed in first..first + number("RUNS", 100) {
+    for seed in sim::seeds(100) {
         println!("seed {seed}");
         let mut world = World::new(seed);
         for _ in 0..40 {

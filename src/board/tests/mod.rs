@@ -13,7 +13,7 @@ mod laptop;
 mod servers;
 
 use super::admin::plan::Command;
-use crate::host::sim::SimRandom;
+use crate::host::sim::{self, SimRandom};
 use boards::{Boards, COUNT, number};
 use laptop::{Laptop, Run, WHOLE};
 
@@ -161,9 +161,7 @@ impl World {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    let variable = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first = variable("SEED", 1);
-    first..first + variable("RUNS", 3000)
+    sim::seeds(3000)
 }
 
 #[test]

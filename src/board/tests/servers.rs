@@ -9,7 +9,7 @@ use crate::board::k3s::handover::{Handover, LogEnd, Stage};
 use crate::board::k3s::journal::Command;
 use crate::board::servers::plan;
 use crate::board::servers::protocol::{Report, Server, Step};
-use crate::host::sim::SimRandom;
+use crate::host::sim::{self, SimRandom};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// More than any step has.
@@ -85,7 +85,7 @@ impl World {
         });
         let mut members = Vec::from_iter(running.flatten().filter(|member| member.cluster == cluster));
         while members.len() > self.sizes[cluster] / 2 + 1 {
-            members.swap_remove(self.random.below(members.len() as u64) as usize);
+            members.swap_remove(self.random.index(members.len()));
         }
         Some(members).filter(|members| members.len() > self.sizes[cluster] / 2)
     }
@@ -281,13 +281,11 @@ fn each_board_fails_at_each_part_of_each_step() {
 
 #[test]
 fn failures_and_changes_of_mind_in_any_order() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first = number("SEED", 1);
-    for seed in first..first + number("RUNS", 1000) {
+    for seed in sim::seeds(1000) {
         println!("seed {seed}");
         let mut world = World::new(seed, 2 + seed as usize % 4);
         for _ in 0..12 {
-            let longest = [3, 10, 40][world.random.below(3) as usize];
+            let longest = [3, 10, 40][world.random.index(3)];
             world.failure = Some((world.random.below(longest), world.random.below(MAX_PARTS)));
             world.works_on_bramble = world.random.below(2) == 0;
             world.run(GOALS[usize::from(world.random.below(3) == 0)]);
