@@ -101,9 +101,5 @@ pub(crate) use target::{STANDARD_STREAM, SnapshotWriter, Target};
 pub(crate) use timeline::{Answer, Asker, At, Choice, Opened, Selection, Timeline, follows_restore, is_nearly_empty};
 pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
 
-pub(crate) use crate::mvcc::HashKv;
-pub(crate) use crate::server::offline::{Salvage, StoppedMember, Verified, check_stopped, defragment, member_of_checkpoint};
-pub(crate) use crate::server::{DatedRevision, REVISION_LIMIT_32_BIT, record_restore};
-
 /// Receives progress reports: the name of the current step, the bytes done, and an upper bound on the step's total.
 pub type Progress<'a> = &'a dyn Fn(&'static str, u64, u64);

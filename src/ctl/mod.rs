@@ -64,7 +64,6 @@ mod verify;
 mod watch;
 mod watch_stream;
 
-pub(crate) use crate::board::service::STARTING_STATUS;
 pub use crate::terminal::Exit;
 pub(crate) use commands::{board_commands, first_word};
 pub use commands::{is_command, run};

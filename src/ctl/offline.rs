@@ -9,10 +9,11 @@ use super::flags::{CommandLine, Flag, flag};
 use super::output::{Format, Output};
 use super::session::show;
 use super::snapshot::{print_warnings, read_identities};
-use crate::backup::{self, check_stopped, defragment, member_of_checkpoint};
+use crate::backup;
 use crate::config::lossless;
 use crate::config::value::Form;
 use crate::error::Error;
+use crate::server::offline::{check_stopped, defragment, member_of_checkpoint};
 use crate::terminal::progress::{with_elapsed, with_progress};
 
 /// Flags of `defrag`.

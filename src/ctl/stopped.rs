@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::Exit;
-use crate::backup::StoppedMember;
 use crate::config::lossless;
 use crate::error::Fault;
+use crate::server::offline::StoppedMember;
 
 /// Exit code for corrupt data, as opposed to 1 for a check that could not run.
 const CORRUPT: u8 = 3;

@@ -10,9 +10,10 @@ use super::native::Run;
 use super::output::Format;
 use super::snapshot::encoding_for;
 use super::stopped::{open_member, suggest_salvage};
-use crate::backup::{self, Salvage, SnapshotWriter, Target, Verified};
+use crate::backup::{self, SnapshotWriter, Target};
 use crate::config::lossless;
 use crate::pending_file::{PendingFile, parent};
+use crate::server::offline::{Salvage, Verified};
 use crate::terminal::progress::with_progress;
 
 /// Check a stopped member's data directory, or salvage a corrupt one.

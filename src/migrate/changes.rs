@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::backup::Verified;
 use crate::error::Fault;
 use crate::mvcc::RowFields;
+use crate::server::offline::Verified;
 
 /// Bytes of rows that are read from the store at a time.
 const BATCH_BYTES: usize = 128 << 10;

@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 use super::kine::History;
 use super::source::{Location, Reading, Source};
 use super::{Summary, space};
-use crate::backup::{Identities, Progress, Staging, StoppedMember, check_stopped, new_cluster, scratch_dir};
+use crate::backup::{Identities, Progress, Staging, new_cluster, scratch_dir};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::pending_file::sync_dir;
+use crate::server::offline::{StoppedMember, check_stopped};
 use crate::wal::Identity;
 
 /// Options of [`migrate`].

@@ -9,14 +9,14 @@ use super::snapshot::Snapshot;
 use super::survey::Survey;
 use super::{Summary, etcd, sqlite};
 use crate::backup::{
-    BackupOrSqlite, HashCheck, Identities, Imported, OpenError, Progress, ReadOptions, Staging, Verified, check_stopped,
-    is_checkpoint, new_cluster, open_unpacked,
+    BackupOrSqlite, HashCheck, Identities, Imported, OpenError, Progress, ReadOptions, Staging, is_checkpoint, new_cluster,
+    open_unpacked,
 };
 use crate::config::Config;
 use crate::data_dir::{DataDir, MEMBER};
 use crate::error::{Fault, FaultKind};
 use crate::server::Member;
-use crate::server::offline::CheckpointBuilder;
+use crate::server::offline::{CheckpointBuilder, Verified, check_stopped};
 
 /// Where k3s keeps `state.db` and `etcd`, relative to the directories that an operator may name.
 const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Summary;
 use super::space::Footprint;
-use crate::backup::{Progress, Verified};
+use crate::backup::Progress;
 use crate::error::Fault;
 use crate::host::crc32c::{crc32c, crc32c_append};
 use crate::mvcc::{Revision, RowFields, encode_row};
+use crate::server::offline::Verified;
 
 /// Bytes of rows that are read from the converted store at a time.
 const BATCH_BYTES: usize = 128 << 10;

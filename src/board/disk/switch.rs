@@ -10,12 +10,13 @@ use std::path::Path;
 
 use super::place::Place;
 use super::plan::{Step, holds_data, is_copy};
-use crate::backup::{Attachments, DatedRevision, Staging, record_restore};
+use crate::backup::{Attachments, Staging};
 use crate::board::folder;
 use crate::board::service::Service;
 use crate::board::store::{self, Aside, Store};
 use crate::data_dir::{DataDir, FIXTURES, Marker};
 use crate::error::Fault;
+use crate::server::{DatedRevision, record_restore};
 use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
 

@@ -13,9 +13,10 @@ use std::fs;
 use std::path::Path;
 
 use super::arguments::Request;
-use crate::backup::{BackupFile, DatedRevision, Source};
+use crate::backup::{BackupFile, Source};
 use crate::board::folder;
 use crate::pending_file::sync_dir;
+use crate::server::DatedRevision;
 use crate::terminal::Exit;
 
 const DIR: &str = "/var/lib/bramble-restore";

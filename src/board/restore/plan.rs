@@ -9,13 +9,14 @@ use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
 use crate::backup::{
-    Answer, Asker, At, Attachments, BackupFile, Chain, Contents, DatedRevision, Destination, Ledger, MemberState,
-    REVISION_LIMIT_32_BIT, Selection, Source, Stop, Timeline,
+    Answer, Asker, At, Attachments, BackupFile, Chain, Contents, Destination, Ledger, MemberState, Selection, Source, Stop,
+    Timeline,
 };
 use crate::board::service::Service;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::escape::shell_word;
+use crate::server::{DatedRevision, REVISION_LIMIT_32_BIT};
 use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
 

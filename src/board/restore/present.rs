@@ -4,9 +4,10 @@ use std::path::Path;
 
 use super::journal;
 use super::source::Reader;
-use crate::backup::{Contents, Ledger, OpenError, Salvage, Source};
+use crate::backup::{Contents, Ledger, OpenError, Source};
 use crate::board::store::{Store, Summary};
 use crate::config::Config;
+use crate::server::offline::Salvage;
 use crate::terminal::Exit;
 
 /// The state of the service's store.

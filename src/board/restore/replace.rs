@@ -17,9 +17,7 @@ use super::journal;
 use super::plan::Plan;
 use super::revision::Traces;
 use super::source::{Checked, Reader};
-use crate::backup::{
-    DatedRevision, Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, StoppedMember, Target, record_restore, save,
-};
+use crate::backup::{Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, Target, save};
 use crate::board::backup::{Resumption, refresh_or_warn};
 use crate::board::k3s::facts::carried_files;
 use crate::board::k3s::follow_loopback_tls;
@@ -27,6 +25,8 @@ use crate::board::k3s::record::Record;
 use crate::board::k3s::report::print_step_after_replacement;
 use crate::board::service::Service;
 use crate::board::store::block_empty_start;
+use crate::server::offline::StoppedMember;
+use crate::server::{DatedRevision, record_restore};
 use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
 

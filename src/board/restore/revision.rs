@@ -3,10 +3,10 @@
 use super::journal::Journal;
 use super::plan::Plan;
 use super::present::Present;
-use crate::backup::{DatedRevision, REVISION_LIMIT_32_BIT};
 use crate::board::service::Service;
 use crate::data_dir::DataDir;
 use crate::host::unix_time;
+use crate::server::{DatedRevision, REVISION_LIMIT_32_BIT};
 
 /// The traces of used revisions, apart from the old store.
 pub struct Traces {

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::backup::{
     Backup, BackupFile, Choice, Contents, Destination, HashCheck, Identities, OpenError, Opened, Progress, ReadOptions, Replayed,
-    Salvage, Source, Timeline, salvage_with_backup,
+    Source, Timeline, salvage_with_backup,
 };
 use crate::board::backup::{environment, readable_destination};
 use crate::board::service::Service;
@@ -15,6 +15,7 @@ use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::retry_as_owner;
 use crate::pending_file::parent;
+use crate::server::offline::Salvage;
 use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::inspect::propose;
 use super::protocol::argument;
-use crate::backup::{Encoding, SnapshotWriter, StoppedMember, Target, save, scratch_dir};
+use crate::backup::{Encoding, SnapshotWriter, Target, save, scratch_dir};
 use crate::board::cluster::install;
 use crate::board::disk::relocate_without_store;
 use crate::board::folder::{self, CA_CERT, CREATED};
@@ -30,6 +30,7 @@ use crate::host::crc32c::crc32c;
 use crate::migrate::{self, EtcdMember, Outcome};
 use crate::net::local::is_local;
 use crate::pb::etcdserverpb::RangeRequest;
+use crate::server::offline::StoppedMember;
 use crate::terminal::Exit;
 
 /// A directory beside k3s's datastore for temporary copies of the data. Dropping it removes them.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::enter::Scratch;
 use super::inspect::join_file;
-use crate::backup::{StoppedMember, scratch_dir};
+use crate::backup::scratch_dir;
 use crate::board::folder::{self, DROP_IN, INSTALLED};
 use crate::board::k3s::config::{Origin, Settings};
 use crate::board::k3s::datastore::Datastore;
@@ -25,6 +25,7 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::migrate::has_writes_after;
 use crate::pending_file::parent;
+use crate::server::offline::StoppedMember;
 use crate::terminal::Exit;
 
 /// Holds k3s down.

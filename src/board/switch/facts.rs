@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use super::plan::refused;
-use crate::backup::check_stopped;
 use crate::board::k3s::datastore::Datastore;
 use crate::board::k3s::drop_in::Texts;
 use crate::board::k3s::facts::{Facts, StoreFacts};
@@ -16,6 +15,7 @@ use crate::config::Tls;
 use crate::data_dir::DataDir;
 use crate::migrate::EtcdMember;
 use crate::pb::etcdserverpb::Member;
+use crate::server::offline::check_stopped;
 use crate::terminal::Exit;
 
 /// The address at which the embedded etcd serves its own k3s.

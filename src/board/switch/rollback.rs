@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::facts::Board;
 use super::release;
-use crate::backup::{StoppedMember, scratch_dir};
+use crate::backup::scratch_dir;
 use crate::board::folder;
 use crate::board::k3s::facts::StoreKind;
 use crate::board::k3s::journal::{Journal, Source};
@@ -17,6 +17,7 @@ use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::migrate::{self, EtcdMember};
 use crate::pending_file::{parent, sync_dir};
+use crate::server::offline::StoppedMember;
 use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
 

@@ -1,9 +1,10 @@
 //! The output of `snapshot status` and `hashkv` in each of etcdutl's formats.
 
 use super::{Printable, json};
-use crate::backup::{HashKv, SnapshotStatus};
+use crate::backup::SnapshotStatus;
 use crate::ctl::output::{Output, Table};
 use crate::go::format_bytes;
+use crate::mvcc::HashKv;
 
 impl Printable for SnapshotStatus {
     fn simple(&self, out: &mut Output) {

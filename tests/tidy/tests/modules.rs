@@ -200,9 +200,10 @@ fn imports_match_the_map() {
         };
         // A support module lists all its dependencies, and so does a pure one.
         let may_use_support = !support.contains(from) && !PURE.contains(&from.as_str());
-        for to in imports(module, code).into_iter().filter_map(|path| path.into_iter().next()) {
-            let is_free = to == *from || EXEMPT.contains(&to.as_str()) || may_use_support && support.contains(&to);
-            if !is_free && !allowed.contains(&to) {
+        for path in imports(module, code) {
+            let Some(to) = path.first() else { continue };
+            let is_free = to == from || EXEMPT.contains(&to.as_str()) || may_use_support && support.contains(to);
+            if !is_free && !(1..=path.len()).any(|depth| allowed.contains(&path[..depth].join("::"))) {
                 errors.insert(format!("{}: {from} may not use {to}", file.display()));
             }
         }
@@ -213,6 +214,14 @@ fn imports_match_the_map() {
         }
     }
     assert!(errors.is_empty(), "the code and the map in src/lib.rs disagree: {errors:#?}");
+}
+
+/// Such a re-export would give a module access that the map denies it.
+#[test]
+fn no_module_reexports_another_to_the_crate() {
+    for Source { file, code, .. } in sources() {
+        assert!(!code.contains("pub(crate) use crate::"), "{} re-exports another module's item", file.display());
+    }
 }
 
 #[test]
@@ -226,7 +235,7 @@ fn map_is_layered() {
             "{from} may use none of {forbidden:?}, but reaches {reached:?}"
         );
     }
-    // The offline commands reach the server, but only through `backup` and `board`.
+    // Of the server, the commands may use only `server::offline`.
     assert!(["rpc", "api", "server"].iter().all(|to| !map["ctl"].contains(*to)), "ctl may not use the server side");
 }
 
