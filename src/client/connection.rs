@@ -77,12 +77,32 @@ struct CallState {
     http_status: u16,
 }
 
+/// A failed attempt to connect. [`Failure`] is public, and so cannot gain the kind.
+pub(super) struct DialError {
+    pub failure: Failure,
+    pub kind: io::ErrorKind,
+}
+
+/// The cause of rejected TLS settings: the error of the first file that cannot be read, or else invalid input.
+fn tls_error_kind(Options { tls, .. }: &Options) -> io::ErrorKind {
+    let mut files = [&tls.trusted_ca_file, &tls.client_cert_file, &tls.client_key_file].into_iter().flatten();
+    let error = files.find_map(|file| rustix::fs::access(file, rustix::fs::Access::READ_OK).err());
+    error.map_or(io::ErrorKind::InvalidInput, |error| error.kind())
+}
+
 impl Connection {
     /// Connects to an endpoint.
     pub async fn open(endpoint: &Endpoint, options: &Options) -> Result<Connection, Failure> {
+        Connection::dial(endpoint, options).await.map_err(|error| error.failure)
+    }
+
+    /// Like [`Connection::open`], but the error keeps its cause.
+    pub(super) async fn dial(endpoint: &Endpoint, options: &Options) -> Result<Connection, DialError> {
         let lost = |error: io::Error| {
-            Failure::Lost(format!("cannot reach {}: {}", endpoint.text, explain(&error, Role::Client, Some(&options.tls))))
+            let why = format!("cannot reach {}: {}", endpoint.text, explain(&error, Role::Client, Some(&options.tls)));
+            DialError { failure: Failure::Lost(why), kind: error.kind() }
         };
+        let invalid = |why| DialError { failure: Failure::Options(why), kind: tls_error_kind(options) };
         let mut io = match &endpoint.address {
             Address::Tcp(address) => {
                 let time = if options.dial_timeout.is_zero() { DEFAULT_DIAL_TIMEOUT } else { options.dial_timeout };
@@ -101,10 +121,10 @@ impl Connection {
             Tls::IfConfigured => options.wants_tls(),
         };
         if is_secure {
-            let mut config = (*client_config(&options.tls).map_err(Failure::Options)?).clone();
+            let mut config = (*client_config(&options.tls).map_err(invalid)?).clone();
             config.alpn_protocols = vec![b"h2".to_vec()];
             let name = ServerName::try_from(endpoint.server_name())
-                .map_err(|_| Failure::Options(format!("cannot use TLS with {}: invalid host name", endpoint.text)))?;
+                .map_err(|_| invalid(format!("cannot use TLS with {}: invalid host name", endpoint.text)))?;
             io = Stream::new(TlsConnector::from(Arc::new(config)).connect(name, io).await.map_err(lost)?);
         }
         Ok(Connection {

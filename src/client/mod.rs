@@ -20,10 +20,12 @@ mod methods;
 mod token;
 
 use std::fmt;
+use std::io;
 use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use connection::DialError;
 pub use connection::{CallId, Connection, REQUIRE_LEADER};
 pub(crate) use endpoint::Address;
 pub use endpoint::Endpoint;
@@ -138,6 +140,7 @@ pub struct Client {
     next: usize,
     /// The error that ended the previous connection.
     last_error: Option<String>,
+    dial_error: Option<io::ErrorKind>,
     token: Token,
 }
 
@@ -145,7 +148,7 @@ impl Client {
     /// Creates a client. It connects on first use.
     pub fn new(options: Options) -> Client {
         let token = Token::new(&options.credentials);
-        Client { options, connection: None, next: 0, last_error: None, token }
+        Client { options, connection: None, next: 0, last_error: None, dial_error: None, token }
     }
 
     /// Creates a client with its own connection that starts with this client's token, which spares
@@ -304,8 +307,18 @@ impl Client {
         self.next = (self.next + 1) % self.options.endpoints.len();
         // An endpoint that drops packets would otherwise delay the others by minutes.
         let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero() && self.options.endpoints.len() > 1);
-        let timed_out = || Err(Failure::Lost(format!("cannot reach {}: connection timed out", endpoint.text)));
-        timeout_after(limit, Connection::open(endpoint, &self.options)).await.unwrap_or_else(timed_out)
+        let timed_out = || {
+            let failure = Failure::Lost(format!("cannot reach {}: connection timed out", endpoint.text));
+            Err(DialError { failure, kind: io::ErrorKind::TimedOut })
+        };
+        let result = timeout_after(limit, Connection::dial(endpoint, &self.options)).await.unwrap_or_else(timed_out);
+        self.dial_error = result.as_ref().err().map(|error| error.kind);
+        result.map_err(|error| error.failure)
+    }
+
+    /// Why the last completed attempt to connect has failed, if it has.
+    pub(crate) fn dial_error(&self) -> Option<io::ErrorKind> {
+        self.dial_error
     }
 
     /// Drops the connection. `why` is reported if reconnecting times out.

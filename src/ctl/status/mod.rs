@@ -4,6 +4,7 @@ mod connection;
 mod problem;
 mod service;
 
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use argh::{ArgsInfo, FromArgs};
@@ -141,29 +142,24 @@ enum Miss {
     /// The connection has failed in another way until the deadline.
     Unreachable(String),
     /// The client's TLS settings cannot be loaded.
-    BadSettings(String),
+    BadSettings(String, Option<ErrorKind>),
     /// The server has closed the connection.
     Rejected(String),
     /// The server has responded with an error.
     Answered(String),
 }
 
-impl From<Failure> for Miss {
-    fn from(failure: Failure) -> Miss {
+impl Miss {
+    fn of(failure: Failure, dial_error: Option<ErrorKind>) -> Miss {
         match failure {
             Failure::TimedOut { because: None } => Miss::Silent,
-            Failure::TimedOut { because: Some(why) } if quotes_os_error(&why, libc::ECONNREFUSED) => Miss::Refused(why),
+            Failure::TimedOut { because: Some(why) } if dial_error == Some(ErrorKind::ConnectionRefused) => Miss::Refused(why),
             Failure::TimedOut { because: Some(why) } => Miss::Unreachable(why),
-            Failure::Options(why) => Miss::BadSettings(why),
+            Failure::Options(why) => Miss::BadSettings(why, dial_error),
             Failure::Lost(why) => Miss::Rejected(why),
             failure @ Failure::Status { .. } => Miss::Answered(failure.to_string()),
         }
     }
-}
-
-/// Whether `message` quotes this `errno`. Its wording depends on the libc.
-fn quotes_os_error(message: &str, errno: i32) -> bool {
-    message.contains(&format!("(os error {errno})"))
 }
 
 /// The request for one endpoint's page.
@@ -186,7 +182,7 @@ impl Request<'_> {
         };
         let service = self.local_service();
         let is_final = match miss {
-            Miss::BadSettings(_) | Miss::Rejected(_) | Miss::Answered(_) => true,
+            Miss::BadSettings(..) | Miss::Rejected(_) | Miss::Answered(_) => true,
             Miss::Refused(_) | Miss::Unreachable(_) => service.as_ref().is_some_and(|service| !service.is_starting()),
             Miss::Silent => false,
         };
@@ -199,10 +195,12 @@ impl Request<'_> {
     fn attempt(&self, timeout: Duration) -> Result<Bytes, Miss> {
         let mut client = self.session.client_for(&[self.endpoint.to_owned()]);
         let deadline = Instant::now() + timeout;
-        let connection = block_on(client.connection(Some(deadline)))?;
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let (code, body) =
-            block_on(timeout_after(Some(remaining), connection.get("/status", self.accept))).ok_or(Miss::Silent)??;
+        let response = block_on(async {
+            let connection = client.connection(Some(deadline)).await?;
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            timeout_after(Some(remaining), connection.get("/status", self.accept)).await.transpose()
+        });
+        let (code, body) = response.map_err(|failure| Miss::of(failure, client.dial_error()))?.ok_or(Miss::Silent)?;
         match (code, body.strip_prefix(b"starting: ")) {
             (200, _) => Ok(body),
             (503, Some(phase)) => Err(Miss::Answered(format!("the server is starting: {}", escape::bytes(phase.trim_ascii())))),
@@ -221,12 +219,14 @@ impl Request<'_> {
             None if names_endpoints(self.line) => None,
             None => diagnose_without_service(&miss),
         };
-        let code = if matches!(miss, Miss::BadSettings(_)) { Exit::bad_args("").code } else { 1 };
+        let code = if matches!(miss, Miss::BadSettings(..)) { Exit::bad_args("").code } else { 1 };
         let cause = match miss {
             Miss::Silent => format!("{}: no response", Failure::TimedOut { because: None }),
-            Miss::Refused(why) | Miss::Unreachable(why) | Miss::BadSettings(why) | Miss::Rejected(why) | Miss::Answered(why) => {
-                why
-            }
+            Miss::Refused(why)
+            | Miss::Unreachable(why)
+            | Miss::BadSettings(why, _)
+            | Miss::Rejected(why)
+            | Miss::Answered(why) => why,
         };
         Box::new(Outage { code, error: format!("cannot get the status of {}: {cause}", self.endpoint), diagnosis })
     }
@@ -247,6 +247,6 @@ fn diagnose_without_service(miss: &Miss) -> Option<Problem> {
              with --endpoints set to its --listen-peer-urls or --listen-metrics-urls.",
             None,
         )),
-        Miss::Unreachable(_) | Miss::BadSettings(_) | Miss::Rejected(_) | Miss::Answered(_) => None,
+        Miss::Unreachable(_) | Miss::BadSettings(..) | Miss::Rejected(_) | Miss::Answered(_) => None,
     }
 }

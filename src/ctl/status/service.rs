@@ -5,8 +5,8 @@
 
 use std::process::{Command, Stdio};
 
+use super::Miss;
 use super::problem::Problem;
-use super::{Miss, quotes_os_error};
 use crate::board::outage::{self, Cause};
 use crate::board::service::{STARTING_STATUS, State, Unit};
 use crate::client::Endpoint;
@@ -80,7 +80,7 @@ fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem>
             let message = format!("bramble.service runs ({}), but does not respond.", unit.property("StatusText"));
             ("service-unresponsive", message, SHOW_LOG.to_owned())
         }
-        Miss::BadSettings(why) if quotes_os_error(why, libc::EACCES) => {
+        Miss::BadSettings(_, Some(std::io::ErrorKind::PermissionDenied)) => {
             let message = "bramble.service runs, but this user cannot read the client certificate or its key.";
             ("client-certificate", message.to_owned(), "sudo bramble status".to_owned())
         }
