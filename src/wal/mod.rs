@@ -281,6 +281,24 @@ impl Wal {
             let sync = if mode == SyncMode::Immediate { self.sync()? } else { Duration::ZERO };
             return Ok(Appended { bytes: 0, sync });
         }
+        self.write_batch(mode, hard_state, entries, last)
+    }
+
+    /// Writes and syncs a frame with `hard_state`, even if that is unchanged. Recovery ignores a new WAL until it has a frame.
+    pub(crate) fn activate(&mut self, hard_state: HardState) -> Result<Appended, AppendError> {
+        let last = self.check(Some(hard_state), &[]);
+        assert!(hard_state.commit <= last.index, "commit {} is beyond entry {last}", hard_state.commit);
+        self.write_batch(SyncMode::Immediate, Some(hard_state), &[], last)
+    }
+
+    /// Writes a checked batch, after which the log ends at `last`.
+    fn write_batch(
+        &mut self,
+        mode: SyncMode,
+        hard_state: Option<HardState>,
+        entries: &[Entry],
+        last: LogId,
+    ) -> Result<Appended, AppendError> {
         if self.failed {
             return Err(Fault::new(format!("cannot write to the WAL in {}: an earlier write failed", self.dir.display())).into());
         }

@@ -234,7 +234,7 @@ impl Fetcher<'_> {
         let damaged = DamagedFiles::of(start.host, start.dirs);
         damaged.keep_checkpoint()?;
         if let Some(mut wal) = wal {
-            wal.append(Some(self.hard_state_after(commit.applied(), donor_term)), &[]).map_err(append_fault)?;
+            wal.activate(self.hard_state_after(commit.applied(), donor_term)).map_err(append_fault)?;
             damaged.set_wal_aside(self.log.number)?;
         }
         commit.run(storage)?;
@@ -246,9 +246,8 @@ impl Fetcher<'_> {
     fn hard_state_after(&self, applied: LogId, donor_term: Term) -> HardState {
         let old = self.log.hard_state;
         let term = old.term.max(donor_term).max(applied.term).max(self.forgotten.unwrap_or_default().term);
-        // A vote for itself elects nobody, because a campaign starts a new term. In a term that has had its leader it
-        // only makes the state differ from the new WAL's initial one, so that the frame which marks that WAL as current is written.
-        let abstention = (self.is_outdated || term == applied.term).then_some(MemberId(self.log.identity.member_id));
+        // An outdated member may have voted in this term. A vote for itself elects nobody, because a campaign starts a new term.
+        let abstention = self.is_outdated.then_some(MemberId(self.log.identity.member_id));
         HardState { term, vote: old.vote.filter(|_| term == old.term).or(abstention), commit: applied.index }
     }
 }

@@ -36,6 +36,20 @@ fn new_wal_is_empty_and_cannot_be_recreated() {
 }
 
 #[test]
+fn new_wal_is_activated_by_an_unchanged_hard_state() {
+    let (host, disk) = sim::host(1);
+    let suffix = || Wal::intact_suffix(&*host.disk, dir(), dir(), usize::MAX).unwrap().unwrap();
+    let mut wal = Wal::create(&host, dir(), IDENTITY, id(3, 100), SMALL).unwrap();
+    let initial = wal.hard_state();
+    wal.append(Some(initial), &[]).unwrap();
+    assert!(!suffix().is_used);
+    wal.activate(initial).unwrap();
+    disk.power_cut();
+    assert!(suffix().is_used);
+    assert_eq!(suffix().log.hard_state, initial);
+}
+
+#[test]
 fn wal_may_start_after_snapshot() {
     let (host, disk) = sim::host(1);
     let mut wal = Wal::create(&host, dir(), IDENTITY, id(3, 100), SMALL).unwrap();
