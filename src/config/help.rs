@@ -76,12 +76,19 @@ pub(super) fn capitalize(text: &str) -> String {
 
 /// Appends `paragraph` as indented lines of at most [`WIDTH`] columns.
 fn push_wrapped(text: &mut String, paragraph: &str) {
-    let mut line = String::new();
-    for word in paragraph.split(' ') {
-        if INDENT.len() + line.len() + word.len() > WIDTH {
-            _ = writeln!(text, "{INDENT}{}", std::mem::take(&mut line).trim_end());
-        }
-        _ = write!(line, "{word} ");
+    for line in wrap(paragraph, INDENT.len()) {
+        _ = writeln!(text, "{INDENT}{line}");
     }
-    _ = writeln!(text, "{INDENT}{}", line.trim_end());
+}
+
+/// Splits `paragraph` into lines that fit in [`WIDTH`] columns after `indent` others.
+pub(crate) fn wrap(paragraph: &str, indent: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in paragraph.split(' ') {
+        match lines.last_mut() {
+            Some(line) if indent + line.len() + word.len() < WIDTH => _ = write!(line, " {word}"),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines
 }

@@ -14,14 +14,13 @@ use crate::terminal::Consent;
 /// Take a backup now, or send this board's backups to a disk or a bucket. Run it as root.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
-    help_triggers("-h", "--help"),
     example = "sudo {command_name}\nsudo {command_name} /mnt/backup\n\
                sudo {command_name} 's3://bucket/home?region=eu-west-1&credentials-file=/root/s3' --recipient age1...",
     note = "A change restarts the service, and is kept only if a backup with it succeeds."
 )]
 pub struct Backup {
     /// the new destination of scheduled backups
-    #[argh(positional, arg_name = "dir|url")]
+    #[argh(positional, arg_name = "[dir|url]")]
     destination: Vec<String>,
     /// encrypt backups to this age public key (default: the present keys)
     #[argh(option, arg_name = "key")]
@@ -39,10 +38,10 @@ pub struct Backup {
     #[argh(switch, short = 'y')]
     yes: bool,
     /// for bramble-files.service: give the server Kubernetes's current files
-    #[argh(switch)]
+    #[argh(switch, hidden_help)]
     refresh_files: bool,
     /// for the package's removal: save the stopped service's store in this directory
-    #[argh(option, arg_name = "dir")]
+    #[argh(option, arg_name = "dir", hidden_help)]
     save_stopped: Option<String>,
 }
 

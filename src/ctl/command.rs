@@ -1,10 +1,8 @@
 //! An entry of the command table, and its usage text.
 
-use std::fmt::Write as _;
-
 use super::Exit;
 use super::flags::{CommandLine, Flag};
-use super::help::{flag_list, global_flags_hint};
+use super::help::{Row, flag_row, page, table};
 use super::native::Native;
 
 /// A command or a group of commands.
@@ -19,6 +17,18 @@ pub struct Command {
     pub flags: &'static [Flag],
     /// The implementation.
     pub action: Action,
+}
+
+impl Command {
+    /// The commands of a group. Other commands have none.
+    pub fn subcommands(&self) -> &'static [Command] {
+        if let Action::Group(commands) = self.action { commands } else { &[] }
+    }
+
+    /// The command's line in a list of commands.
+    pub fn row(&self) -> Row {
+        (self.name.to_owned(), self.about.to_owned())
+    }
 }
 
 /// The implementation of a [`Command`].
@@ -58,20 +68,7 @@ pub const fn native(name: &'static str, about: &'static str, native: Native) -> 
 /// the root.
 pub fn usage(program: &str, path: &[&Command]) -> String {
     let command = path[path.len() - 1];
-    let names: Vec<&str> =
-        path[1..].iter().map(|command| command.name).chain([command.arguments]).filter(|word| !word.is_empty()).collect();
-    let mut text = format!("Usage:\n  {program} {} [flags]\n", names.join(" "));
-    if let Action::Group(commands) = command.action {
-        text.push_str("\nCommands:\n");
-        let width = commands.iter().map(|command| command.name.len()).max().unwrap_or(0);
-        for Command { name, about, .. } in commands {
-            _ = writeln!(text, "  {name:width$}  {about}");
-        }
-    }
-    let own: Vec<&Flag> = path[1..].iter().flat_map(|command| command.flags).collect();
-    if !own.is_empty() {
-        _ = write!(text, "\nFlags:\n{}", flag_list(&own));
-    }
-    _ = write!(text, "\n{}", global_flags_hint(program));
-    text
+    let synopsis: Vec<&str> = path.iter().map(|command| command.name).chain([command.arguments]).collect();
+    let flags = path[1..].iter().flat_map(|command| command.flags).map(flag_row);
+    page(program, &synopsis, &[table("Commands", command.subcommands().iter().map(Command::row)), table("Flags", flags)])
 }

@@ -412,7 +412,7 @@ fn exit_code(outcome: Result<(), Exit>) -> u8 {
 impl Command {
     /// Finds a subcommand by its name or by an unambiguous prefix.
     fn find(&self, word: &str) -> Option<&'static Command> {
-        let Action::Group(commands) = self.action else { return None };
+        let commands = self.subcommands();
         let exact = commands.iter().find(|command| command.name == word);
         let mut similar: Vec<&Command> = commands.iter().filter(|command| command.name.starts_with(word)).collect();
         if similar.len() > 1 {

@@ -13,7 +13,6 @@ use crate::terminal::Consent;
 /// Move this board's store to another disk, or adopt the store that is there. Run it as root.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
-    help_triggers("-h", "--help"),
     example = "sudo {command_name} /mnt/ssd\nsudo {command_name} /var/lib/bramble",
     note = "No store is overwritten or deleted. After an interruption, run the same command again."
 )]
@@ -21,8 +20,8 @@ pub struct Disk {
     /// where the disk is mounted, or /var/lib/bramble to return to the card
     #[argh(positional)]
     dir: String,
-    /// the store to use if both have data; the other is moved aside
-    #[argh(option, arg_name = "disk|present")]
+    /// the store to use if both have data: disk or present; the other is moved aside
+    #[argh(option, arg_name = "store")]
     keep: Option<Keep>,
     /// show the plan, but change nothing
     #[argh(switch)]

@@ -1,45 +1,71 @@
 //! The parts of help that all commands share.
 
-use std::fmt::Write as _;
-
 use super::flags::{CommandLine, Flag};
 use super::{Exit, session};
 use crate::config::value::Form;
+use crate::config::wrap;
 use crate::go::quote;
 
-/// The last line of every command's help.
-pub fn global_flags_hint(program: &str) -> String {
-    format!("Run `{program} options` to list the global flags, such as --endpoints.")
+/// Formats a command's help below its description. `sections` come from [`section`] and [`table`].
+pub fn page(program: &str, synopsis: &[&str], sections: &[String]) -> String {
+    let words: String = synopsis.iter().filter(|word| !word.is_empty()).map(|word| format!(" {word}")).collect();
+    format!(
+        "Usage:\n  {program}{words} [flags]\n{}\nRun `{program} options` to list the global flags, such as --endpoints.",
+        sections.concat()
+    )
+}
+
+/// Formats indented lines under a heading. Without lines, the result is empty.
+pub fn section(heading: &str, lines: &[String]) -> String {
+    let body: String = lines.iter().map(|line| format!("  {line}\n")).collect();
+    if lines.is_empty() { body } else { format!("\n{heading}:\n{body}") }
+}
+
+/// A term and its description.
+pub type Row = (String, String);
+
+/// Formats a [`section`] of two columns, and wraps the second.
+pub fn table(heading: &str, rows: impl Iterator<Item = Row>) -> String {
+    section(heading, &align(&rows.collect::<Vec<_>>()))
+}
+
+fn align(rows: &[Row]) -> Vec<String> {
+    let width = rows.iter().map(|(term, _)| term.len()).max().unwrap_or(0);
+    let mut lines = Vec::new();
+    for (term, about) in rows {
+        for (at, line) in wrap(about, width + 4).iter().enumerate() {
+            lines.push(format!("{:width$}  {line}", if at == 0 { term } else { "" }));
+        }
+    }
+    lines
 }
 
 /// `options`
 pub fn global_flags(_: &CommandLine) -> Result<(), Exit> {
     println_lossy!("Every command accepts these flags, before or after its name.");
-    println_lossy!("Each can be set in the environment instead: ETCDCTL_WRITE_OUT for --write-out.\n");
-    println_lossy!("{}", flag_list(&session::FLAGS.iter().collect::<Vec<_>>()).trim_end());
+    println_lossy!("Each can be set in the environment instead: ETCDCTL_WRITE_OUT for --write-out.");
+    println_lossy!("{}", table("Flags", session::FLAGS.iter().map(flag_row)).trim_end());
     Ok(())
 }
 
-/// Formats one line for each flag.
-pub fn flag_list(flags: &[&Flag]) -> String {
-    let syntax = |flag: &&Flag| {
-        let short = flag.short.map_or("    ".to_owned(), |short| format!("-{short}, "));
-        let value = match flag.form {
-            Form::Bool => "",
-            Form::Number => " N",
-            Form::Duration => " TIME",
-            Form::Text => " TEXT",
-            Form::List => " LIST",
-        };
-        format!("{short}--{}{value}", flag.name)
+/// Describes a flag of an etcdctl-compatible command.
+pub fn flag_row(flag: &Flag) -> Row {
+    let value = match flag.form {
+        Form::Bool => "",
+        Form::Number => "N",
+        Form::Duration => "TIME",
+        Form::Text => "TEXT",
+        Form::List => "LIST",
     };
-    let width = flags.iter().map(|flag| syntax(flag).len()).max().unwrap_or(0);
-    flags.iter().fold(String::new(), |mut text, flag| {
-        let default =
-            if matches!(flag.default, "" | "0" | "false") { String::new() } else { format!(" (default: {})", flag.default) };
-        _ = writeln!(text, "  {:width$}  {}{default}", syntax(flag), flag.about);
-        text
-    })
+    let default =
+        if matches!(flag.default, "" | "0" | "false") { String::new() } else { format!(" (default: {})", flag.default) };
+    (flag_syntax(flag.short, flag.name, value), format!("{}{default}", flag.about))
+}
+
+/// Formats a flag so that the long names align. `value` is empty for a switch.
+pub fn flag_syntax(short: Option<char>, name: &str, value: &str) -> String {
+    let short = short.map_or("    ".to_owned(), |short| format!("-{short}, "));
+    format!("{short}--{name} {value}").trim_end().to_owned()
 }
 
 /// The error for a `word` that names none of the commands of `group`. It suggests the nearest ones, or those that it abbreviates.

@@ -22,7 +22,7 @@ const DEFAULT_WAIT_SECS: u32 = 300;
 
 /// Move k3s servers to Bramble or back, or check this board's. Run it as root, or with --ssh.
 #[derive(ArgsInfo, FromArgs)]
-#[argh(help_triggers("-h", "--help"), note = "No command deletes data. After an interruption, run `switch` or `leave`.")]
+#[argh(note = "No command deletes data. After an interruption, run `switch` or `leave`.")]
 pub struct K3s {
     #[argh(subcommand)]
     command: Subcommand,
@@ -42,7 +42,6 @@ enum Subcommand {
 #[argh(
     subcommand,
     name = "switch",
-    help_triggers("-h", "--help"),
     example = "sudo {command_name}\nsudo {command_name} --yes --tls --low-wear\n{command_name} pi1 pi2 pi3 --ssh",
     note = "When it asks, its plan includes --tls, and --low-wear for a card unless k3s had etcd. With --yes, only flags turn them on.",
     note = "If k3s does not come up on Bramble, it gets its own datastore back, with every write."
@@ -50,7 +49,7 @@ enum Subcommand {
 #[allow(clippy::struct_excessive_bools)] // flags
 struct Switch {
     /// NAME or NAME=ADDRESS of each server, with --ssh
-    #[argh(positional, arg_name = "board")]
+    #[argh(positional, arg_name = "[board...]")]
     boards: Vec<String>,
     /// change several servers through ssh, from any machine and without sudo
     #[argh(switch)]
@@ -95,13 +94,12 @@ struct Switch {
 #[argh(
     subcommand,
     name = "leave",
-    help_triggers("-h", "--help"),
     example = "sudo {command_name}\n{command_name} --ssh",
     note = "A single server needs the sqlite3 program."
 )]
 struct Leave {
     /// NAME or NAME=ADDRESS of each server, with --ssh (default: those in --out)
-    #[argh(positional, arg_name = "board")]
+    #[argh(positional, arg_name = "[board...]")]
     boards: Vec<String>,
     /// change several servers through ssh, from any machine and without sudo
     #[argh(switch)]
@@ -128,7 +126,6 @@ struct Leave {
 #[argh(
     subcommand,
     name = "status",
-    help_triggers("-h", "--help"),
     example = "sudo {command_name}\nsudo {command_name} -w json",
     note = "The exit code is 1 if there is a warning."
 )]
@@ -139,7 +136,6 @@ struct Status {}
 #[argh(
     subcommand,
     name = "step",
-    help_triggers("-h", "--help"),
     example = "sudo {command_name} prepare bramble-cluster/pi1",
     note = "A board cannot check the others: follow \"Without ssh\" in the manual's migration.md."
 )]

@@ -18,7 +18,6 @@ use crate::terminal::progress::with_steps;
 /// Create a data directory from etcd's, from a snapshot or from k3s's SQLite file, keeping every revision.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
-    help_triggers("-h", "--help"),
     example = "{command_name} --from /var/lib/rancher/k3s/server/db/state.db --data-dir /var/lib/bramble\n\
                {command_name} --from /var/lib/etcd --data-dir /var/lib/bramble --dry-run",
     note = "Stop the old store first. The source is never changed. If the command is interrupted, run it again.\n\

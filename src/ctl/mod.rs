@@ -7,6 +7,7 @@
 //! help.rs          the parts of help that all commands share
 //! flags.rs         the parser for etcdctl's command-line syntax
 //! native.rs        the adapter from that syntax to argh, for Bramble's own commands
+//! native_help.rs   their help
 //! session.rs       global flags, and the client and output that they configure
 //! discovery.rs     endpoints from DNS SRV records
 //! password.rs      password prompts
@@ -44,6 +45,7 @@ mod member;
 mod migrate;
 mod mirror;
 mod native;
+mod native_help;
 mod offline;
 mod output;
 mod password;

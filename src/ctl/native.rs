@@ -9,7 +9,8 @@ use argh::{ArgsInfo, CommandInfoWithArgs, EarlyExit, FlagInfo, FlagInfoKind, Fro
 
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
-use super::help::{global_flags_hint, unknown_command};
+use super::help::unknown_command;
+use super::native_help::help;
 use crate::config::lossless;
 use crate::config::value::Form;
 use crate::escape;
@@ -51,21 +52,21 @@ impl Native {
         apply_env: impl FnOnce(&mut CommandLine) -> Result<(), Exit>,
     ) -> Result<(), Exit> {
         let mut args = Vec::new();
-        let normalised = normalise(&format!("{program} {name}"), &(self.info)(), &mut line, words, &mut args);
+        let info = (self.info)();
+        let normalised = normalise(&format!("{program} {name}"), &info, &mut line, words, &mut args);
         let subcommand = args.first().filter(|word| !word.starts_with('-')).map_or(String::new(), |word| format!(" {word}"));
         let with_hint = |error: &str| format!("{}\nRun `{program} {name}{subcommand} --help` for usage.", error.trim_end());
         normalised.map_err(|error| Exit::error(with_hint(&error)))?;
-        if !line.wants_help {
-            apply_env(&mut line)?;
+        if line.wants_help {
+            let named = info.commands.iter().find(|sub| sub.name == args[0]).map_or(&info, |sub| &sub.command);
+            println_lossy!("{}", help(program, &format!("{name}{subcommand}"), named));
+            return Ok(());
         }
+        apply_env(&mut line)?;
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         match (self.parse_and_run)(&[program, name], &args, &line) {
             // The message may quote stored text.
             Ok(result) => result.map_err(|exit| Exit { text: escape::bytes(&lossless::bytes(&exit.text)), ..exit }),
-            Err(EarlyExit { output, status: Ok(()) }) => {
-                println_lossy!("{output}\n{}", global_flags_hint(program));
-                Ok(())
-            }
             // Like etcdctl, exit with 1 for a bad flag and with 128 for bad positional arguments.
             Err(EarlyExit { output, .. }) => Err(match output.strip_prefix("Error parsing option") {
                 Some(detail) => Exit::error(with_hint(&format!("cannot parse option{detail}"))),
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn help_is_requested_from_argh() {
+    fn help_replaces_the_arguments() {
         for (words, expected) in [("", "--help"), ("help", "--help"), ("-h top", "top --help"), ("top --help -n a", "top --help")]
         {
             assert_eq!(registry(words).unwrap().0, expected, "{words}");

@@ -14,14 +14,13 @@ use crate::terminal::Consent;
 /// Restore this board's service from the newest good backup or salvage. Run it as root.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
-    help_triggers("-h", "--help"),
     example = "sudo {command_name}\nsudo {command_name} --at 10m\nsudo {command_name} /mnt/backup --dry-run\n\
                sudo {command_name} s3://bucket/home --identity key.txt",
     note = "The present store is moved aside, never deleted. After an interruption, run the same command again."
 )]
 pub struct Restore {
     /// a backup, a directory or s3:// URL of backups, or a store that was moved aside (default: the service's backups)
-    #[argh(positional, arg_name = "file|dir|url")]
+    #[argh(positional, arg_name = "[file|dir|url]")]
     source: Vec<String>,
     /// restore the state at a revision, a time (14:30, 2027-01-15T08:00:00Z) or an age (10m)
     #[argh(option, arg_name = "revision|time|age")]

@@ -19,7 +19,6 @@ use crate::terminal::progress::with_progress;
 /// Check a stopped member's data directory, or salvage a corrupt one.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
-    help_triggers("-h", "--help"),
     example = "{command_name} --data-dir /var/lib/bramble\n{command_name} --data-dir /var/lib/bramble --salvage rescued.db",
     error_code(1, "The check could not run."),
     error_code(3, "The data is corrupt.")

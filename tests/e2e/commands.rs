@@ -176,12 +176,19 @@ fn native_commands_use_etcdctl_exit_codes() {
 }
 
 #[test]
-fn native_commands_print_help() {
-    for (command, expected) in
-        [("status", "/status"), ("verify", "--salvage"), ("registry", "Commands:"), ("registry top", "--limit")]
-    {
+fn commands_print_help_in_one_layout() {
+    for (command, expected) in [
+        ("status", "/status"),
+        ("verify", "--salvage"),
+        ("registry", "Commands:"),
+        ("registry top", "Flags:\n"),
+        ("get", "Flags:\n"),
+        ("k3s switch", "[BOARD...] [flags]"),
+        ("backup", "  sudo bramble backup /mnt/backup\n"),
+    ] {
         let help = bramble(&format!("{command} --help"), &[]).success();
-        assert!(help.starts_with(&format!("Usage: bramble {command}")) && help.contains(expected), "{help}");
+        assert!(help.contains(&format!("\n\nUsage:\n  bramble {command} ")) && help.contains(expected), "{help}");
+        assert!(!help.contains("--refresh-files"), "{help}");
         assert_eq!(bramble(&format!("{command} -h"), &[]).success(), help);
         assert_eq!(bramble(&format!("help {command}"), &[]).success(), help);
     }

@@ -21,7 +21,7 @@ macro_rules! folder_command {
     ($(#[$($attribute:tt)*])* struct $name:ident { $($fields:tt)* }) => {
         #[derive(ArgsInfo, FromArgs)]
         $(#[$($attribute)*])*
-        #[argh(subcommand, help_triggers("-h", "--help"))]
+        #[argh(subcommand)]
         pub struct $name {
             $($fields)*
             /// inspect the boards and install the folders through ssh, instead of printing the steps
@@ -62,7 +62,7 @@ folder_command! {
     )]
     struct Init {
         /// NAME or NAME=ADDRESS[,ADDRESS...]; the one with data keeps it (without --ssh, name it first)
-        #[argh(positional, arg_name = "board")]
+        #[argh(positional, arg_name = "board...")]
         pub boards: Vec<String>,
     }
 }
@@ -72,7 +72,7 @@ folder_command! {
     #[argh(name = "add", example = "{command_name} pi4 pi5=192.168.1.15 --ssh")]
     struct Add {
         /// NAME or NAME=ADDRESS[,ADDRESS...]
-        #[argh(positional, arg_name = "board")]
+        #[argh(positional, arg_name = "board...")]
         pub boards: Vec<String>,
     }
 }
@@ -104,7 +104,7 @@ folder_command! {
     #[argh(name = "move", example = "{command_name} pi3=192.168.1.23 --ssh\n{command_name} pi1=10.0.0.1 pi2=10.0.0.2 pi3=pi3.local")]
     struct Move {
         /// NAME=ADDRESS[,ADDRESS...]
-        #[argh(positional, arg_name = "board")]
+        #[argh(positional, arg_name = "board...")]
         pub boards: Vec<String>,
     }
 }
@@ -114,7 +114,7 @@ folder_command! {
     #[argh(name = "remove", example = "{command_name} pi4 pi5 --ssh")]
     struct Remove {
         /// the name of a board
-        #[argh(positional, arg_name = "board")]
+        #[argh(positional, arg_name = "board...")]
         pub boards: Vec<String>,
     }
 }
@@ -137,7 +137,7 @@ folder_command! {
     #[argh(name = "sync", example = "{command_name} --ssh")]
     struct Sync {
         /// the address of a board, if all have moved since this copy of the directory
-        #[argh(positional, arg_name = "address")]
+        #[argh(positional, arg_name = "[address...]")]
         pub addresses: Vec<String>,
     }
 }
@@ -147,14 +147,14 @@ folder_command! {
     #[argh(name = "new-ca", example = "{command_name} pi1 --ssh")]
     struct NewCa {
         /// the address of any board
-        #[argh(positional, arg_name = "address")]
+        #[argh(positional, arg_name = "address...")]
         pub addresses: Vec<String>,
     }
 }
 
 /// Issue the certificates of an application.
 #[derive(ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "client", help_triggers("-h", "--help"), example = "{command_name} app")]
+#[argh(subcommand, name = "client", example = "{command_name} app")]
 pub struct Client {
     /// the name of the application's user
     #[argh(positional)]

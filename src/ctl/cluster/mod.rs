@@ -21,7 +21,6 @@ pub use defaults::use_installed_certificates;
 /// Set up a cluster with mutual TLS, change its boards and certificates, or recover it.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
-    help_triggers("-h", "--help"),
     note = "Run install, recover and rejoin on the boards. The others write folders, on any machine.\nWith --ssh they also install \
             them on the boards. Every command can be run again."
 )]
@@ -50,7 +49,7 @@ enum Subcommand {
 
 /// Install a board's folder, and start or join the cluster. Run it as root on that board.
 #[derive(ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "install", help_triggers("-h", "--help"), example = "sudo {command_name} pi1")]
+#[argh(subcommand, name = "install", example = "sudo {command_name} pi1")]
 struct Install {
     /// the copy of this board's folder
     #[argh(positional)]
@@ -74,7 +73,7 @@ struct Install {
 
 /// Continue with this board alone after the quorum is lost for good. Run it as root on one board.
 #[derive(ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "recover", help_triggers("-h", "--help"), example = "sudo {command_name}")]
+#[argh(subcommand, name = "recover", example = "sudo {command_name}")]
 struct Recover {
     /// do not ask for confirmation
     #[argh(switch)]
@@ -86,7 +85,7 @@ struct Recover {
 
 /// Move this board's store aside, and join the recovered or restored cluster. Run it as root on each other board.
 #[derive(ArgsInfo, FromArgs)]
-#[argh(subcommand, name = "rejoin", help_triggers("-h", "--help"), example = "sudo {command_name} pi1")]
+#[argh(subcommand, name = "rejoin", example = "sudo {command_name} pi1")]
 struct Rejoin {
     /// the board whose data to continue with (default: any that has a quorum)
     #[argh(positional)]

@@ -8,6 +8,7 @@ use argh::{CommandInfoWithArgs, FlagInfoKind};
 
 use super::command::{Action, Command};
 use super::flags::{CommandLine, Flag, flag, switch};
+use super::native_help::listed_flags;
 use super::{Exit, session};
 use crate::config;
 use crate::config::value::Form;
@@ -63,7 +64,7 @@ impl Node {
     }
 
     fn native(name: &'static str, info: &CommandInfoWithArgs) -> Node {
-        let flags = info.flags.iter().filter(|info| info.long != "--help").map(|info| {
+        let flags = listed_flags(info).map(|info| {
             let form = if info.kind == FlagInfoKind::Switch { Form::Bool } else { Form::Text };
             Flag { short: info.short, ..flag(info.long.trim_start_matches('-'), form, "", info.description) }
         });

@@ -14,7 +14,6 @@ use crate::ctl::flags::integer;
 /// Inspect the objects that Kubernetes stores, and its writes.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
-    help_triggers("-h", "--help"),
     example = "{command_name} ls pods -n default\n{command_name} get node pi-1 -o yaml\n{command_name} history pod default/web --backup backup.db\n{command_name} top --time 1m"
 )]
 pub struct Registry {
@@ -53,7 +52,6 @@ macro_rules! subcommands {
     ($($(#[$($attribute:tt)*])* struct $name:ident { $($fields:tt)* })*) => {$(
         #[derive(ArgsInfo, FromArgs)]
         $(#[$($attribute)*])*
-        #[argh(help_triggers("-h", "--help"))]
         pub(super) struct $name {
             $($fields)*
             /// only include the objects in this namespace
@@ -106,7 +104,7 @@ subcommands! {
     #[argh(subcommand, name = "get", example = "{command_name} pod default/web -o yaml\n{command_name} nodes/pi-1 --rev 1200\n{command_name} deploy web --deleted --export | kubectl apply -f -")]
     struct Get {
         /// a resource, then NAME or NAMESPACE/NAME
-        #[argh(positional)]
+        #[argh(positional, arg_name = "resource name")]
         pub object: Vec<String>,
         /// read the object as it was at this revision (default: latest)
         #[argh(option, default = "0", from_str_fn(number))]
@@ -126,7 +124,7 @@ subcommands! {
     #[argh(subcommand, name = "history", example = "{command_name} pod default/web")]
     struct History {
         /// a resource, then NAME or NAMESPACE/NAME
-        #[argh(positional)]
+        #[argh(positional, arg_name = "resource name")]
         pub object: Vec<String>,
     }
 

@@ -29,7 +29,6 @@ const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
 /// Show a summary of a Bramble member's health, cluster and storage.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
-    help_triggers("-h", "--help"),
     example = "{command_name} --endpoints pi1:2379,pi2:2379\n{command_name} -w json\n{command_name} --check",
     note = "Prints the /status page of each member in --endpoints.\nFor an etcd server, use `endpoint status` instead."
 )]
