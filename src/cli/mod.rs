@@ -9,7 +9,7 @@ mod serve;
 mod systemd;
 
 use std::ffi::OsString;
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use crate::config::{self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, ExtraConfig, Notice, Program, lossless};
@@ -68,20 +68,23 @@ fn dispatch(
         return ExitCode::from(ctl::run(tool.unwrap_or(name), &args, &env));
     }
     match config::read_with_extra(program, &args, &env) {
-        Ok((Command::Help, _)) => {
-            if program == Program::Bramble {
-                // If stdout is closed, the last write fails too and sets the exit code.
-                _ = print(&format!("{}\n", ctl::board_commands()));
-            }
-            print_error(&format!("{}\n", config::usage(name)));
-            print(&format!("{}\n", config::help_for(program)))
-        }
+        Ok((Command::Help, _)) => print_help(program),
         Ok((Command::Version, _)) => print(&version(program)),
         Ok((Command::Serve(config), extra)) => {
             start(*config, |config| serve(config, extra.expect("a server has extra settings")))
         }
         Err(error) => report_config_error(name, &error),
     }
+}
+
+/// `--help`. Scripts search it for flags, so only a terminal gets the commands alone.
+fn print_help(program: Program) -> ExitCode {
+    let commands = if program == Program::Bramble { format!("{}\n", ctl::brief_help()) } else { String::new() };
+    if program == Program::Bramble && io::stdout().is_terminal() {
+        return print(&commands);
+    }
+    print_error(&format!("{}\n", config::usage(name(program))));
+    print(&format!("{commands}{}\n", config::help_for(program)))
 }
 
 /// The etcd tool that the binary is named after, if any. Under such a name it never runs a server.

@@ -27,7 +27,7 @@ Usage:
   {program} help
     List the client and maintenance commands, such as put, get, member and snapshot.
 
-  {program} -h | --help
+  {program} --help | less
     List the server's flags with their defaults.
 
   {program} --version

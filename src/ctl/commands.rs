@@ -17,8 +17,8 @@ use super::restore::Restore;
 use super::status::Status;
 use super::verify::Verify;
 use super::{
-    auth, check, completion, endpoint, kv, lease, lock, maintenance, member, mirror, offline, role, session, snapshot, txn, user,
-    watch,
+    auth, check, completion, endpoint, kv, lease, lock, maintenance, member, mirror, offline, overview, role, session, snapshot,
+    txn, user, watch,
 };
 use crate::config::ETCD_VERSION;
 use crate::config::lossless;
@@ -60,11 +60,8 @@ const VERIFY: Command =
 const DISK: Command = native("disk", "Move this board's store to another disk, or adopt the store there", Native::of::<Disk>());
 const RESTORE: Command =
     native("restore", "Restore this board's service from the newest good backup or salvage", Native::of::<Restore>());
-const CLUSTER: Command = native(
-    "cluster",
-    "Set up a cluster with mutual TLS, grow it, replace a board, renew certificates or recover",
-    Native::of::<Cluster>(),
-);
+const CLUSTER: Command =
+    native("cluster", "Set up a cluster, change its boards and certificates, or recover it", Native::of::<Cluster>());
 const AUTH: Command = group(
     "auth",
     "Turn authentication on or off",
@@ -128,9 +125,6 @@ const COMPLETION: Command = command(
     |line| completion::completion(&ROOT, line),
 );
 const OPTIONS: Command = command("options", "", "List the global flags, such as --endpoints and --cacert", &[], global_flags);
-
-/// The few commands that the owner of a board needs.
-const BOARD_COMMANDS: [&str; 6] = ["status", "k3s", "backup", "restore", "disk", "cluster"];
 
 /// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
 /// `ver` means `version`.
@@ -263,7 +257,7 @@ pub static ROOT: Command = group(
         AUTH,
         USER,
         ROLE,
-        native("registry", "Inspect the objects that Kubernetes stores, and its writes", Native::of::<Registry>()),
+        native("registry", "Inspect Kubernetes's objects and writes, or bring deleted ones back", Native::of::<Registry>()),
         native("status", "Show a summary of a Bramble member's health, cluster and storage", Native::of::<Status>()),
         command(
             "make-mirror",
@@ -272,10 +266,10 @@ pub static ROOT: Command = group(
             mirror::FLAGS,
             mirror::make_mirror,
         ),
-        native("backup", "Take a backup now, or send this board's backups to a disk or a bucket", Native::of::<Backup>()),
+        native("backup", "Take a backup now, or send the backups to a disk or a bucket", Native::of::<Backup>()),
         RESTORE,
         DISK,
-        native("k3s", "Move this board's k3s server to Bramble, or back to SQLite", Native::of::<K3s>()),
+        native("k3s", "Move k3s servers to Bramble or back, or check this board's", Native::of::<K3s>()),
         SNAPSHOT,
         VERIFY,
         native("migrate", "Create a data directory from etcd's, a snapshot or k3s's SQLite file", Native::of::<Migrate>()),
@@ -286,11 +280,9 @@ pub static ROOT: Command = group(
     ],
 );
 
-/// The section with which `bramble --help` and `bramble help` begin.
-pub(crate) fn board_commands() -> String {
-    let commands = BOARD_COMMANDS.iter().filter_map(|name| ROOT.find(name));
-    let lines: String = commands.map(|Command { name, about, .. }| format!("  bramble {name:<7}  {about}\n")).collect();
-    format!("Everyday commands (on a board, run them with sudo):\n{lines}")
+/// The list of commands with which `bramble --help` begins.
+pub(crate) fn brief_help() -> String {
+    overview::brief(&ROOT)
 }
 
 /// Whether `args` name one of these commands, as opposed to being flags for the server.
@@ -350,10 +342,8 @@ pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
             exit_code(apply_env(&mut line, env).and_then(|()| check_strings(&path, &line)).and_then(|()| run(&line)))
         }
         _ => {
-            if path.len() == 1 && name == "bramble" {
-                println_lossy!("{}", board_commands());
-            }
-            println_lossy!("{}\n\n{}", path[path.len() - 1].about, usage(name, &path));
+            let page = if path.len() == 1 && name == "bramble" { overview::full(root) } else { usage(name, &path) };
+            println_lossy!("{}\n\n{page}", path[path.len() - 1].about);
             0
         }
     }
@@ -444,6 +434,15 @@ mod tests {
         {
             assert_eq!(ROOT.find(word).map(|command| command.name), Some(name));
         }
+    }
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let mut grouped = overview::GROUPS.map(|(_, names)| names).concat();
+        let mut all = Vec::from_iter(ROOT.subcommands().iter().map(|command| command.name));
+        grouped.sort_unstable();
+        all.sort_unstable();
+        assert_eq!(grouped, all);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! commands.rs      the command table and dispatch
 //! command.rs       an entry of that table, and its usage text
 //! help.rs          the parts of help that all commands share
+//! overview.rs      the top-level help
 //! flags.rs         the parser for etcdctl's command-line syntax
 //! native.rs        the adapter from that syntax to argh, for Bramble's own commands
 //! native_help.rs   their help
@@ -48,6 +49,7 @@ mod native;
 mod native_help;
 mod offline;
 mod output;
+mod overview;
 mod password;
 mod prefix;
 mod registry;
@@ -67,7 +69,7 @@ mod watch;
 mod watch_stream;
 
 pub use crate::terminal::Exit;
-pub(crate) use commands::{board_commands, first_word};
+pub(crate) use commands::{brief_help, first_word};
 pub use commands::{is_command, run};
 pub(crate) use status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
 // For the fuzz targets.

@@ -54,8 +54,9 @@ fn help_begins_with_the_commands_for_a_board() {
     for arg in ["--help", "help"] {
         let output = run(Path::new(BRAMBLE), dir.path(), &[arg], &[]);
         let help = text(&output.stdout);
-        let names: Vec<&str> = help.lines().skip(1).map_while(|line| line.split_whitespace().nth(1)).collect();
-        assert_eq!(names, ["status", "k3s", "backup", "restore", "disk", "cluster"]);
+        let group = help.lines().skip_while(|line| !line.starts_with("Everyday")).skip(1);
+        let names: Vec<&str> = group.map_while(|line| line.split_whitespace().next()).collect();
+        assert_eq!(names, ["status", "k3s", "backup", "restore", "registry", "disk", "cluster"]);
     }
 }
 

@@ -120,3 +120,11 @@ fn system_terminal_shows_progress() {
     shows(format!("snapshot restore {dir}/a.db --data-dir {dir}/restored"), "Restoring");
     shows(format!("migrate --from {dir}/a.db --data-dir {dir}/migrated"), "Converting");
 }
+
+#[test]
+fn help_on_a_terminal_fits_one_screen() {
+    let help = spawn_on_terminal("--help").finish().success();
+    assert!(help.lines().count() < 24 && help.lines().all(|line| line.len() <= 80), "{help}");
+    assert!(help.contains("make-mirror") && help.contains("--help | less"), "{help}");
+    assert!(spawn_on_terminal("--help | cat").finish().success().contains("--data-dir '"));
+}
