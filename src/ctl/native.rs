@@ -16,7 +16,7 @@ use crate::config::value::Form;
 use crate::escape;
 use crate::go::quote_bytes;
 
-/// These yield an abbreviation to the subcommand that had it in release 0.4.0.
+/// Release 0.4.0 lacks these. They must not change what its abbreviations mean, or which flags may precede a subcommand.
 const LATER_SUBCOMMANDS: [&str; 3] = ["deleted", "status", "step"];
 
 /// The parsed arguments of a command that argh declares.
@@ -85,22 +85,29 @@ fn normalise<'w>(
     words: &mut impl Iterator<Item = &'w str>,
     args: &mut Vec<String>,
 ) -> Result<(), String> {
+    let mut foreign = Vec::new();
     if let Some(first) = command.commands.first() {
-        // Flags that all subcommands share may precede the subcommand's name.
-        let is_shared = |flag: &Flag| command.commands.iter().all(|sub| flags(&sub.command).any(|own| own.name == flag.name));
-        line.allow(&flags(&first.command).filter(is_shared).collect::<Vec<_>>());
+        // Flags that all earlier subcommands share may precede the subcommand's name.
+        let has = |sub: &SubCommandInfo, flag: &Flag| flags(&sub.command).any(|own| own.name == flag.name);
+        let is_shared = |flag: &Flag| command.commands.iter().all(|sub| has(sub, flag) || LATER_SUBCOMMANDS.contains(&sub.name));
+        let shared: Vec<Flag> = flags(&first.command).filter(is_shared).collect();
+        line.allow(&shared);
         match line.read_to_word(words)?.filter(|word| *word != "help") {
             Some(word) => {
                 let unknown = || unknown_command(word, path, command.commands.iter().map(|subcommand| subcommand.name));
                 let subcommand = find(&command.commands, word).ok_or_else(unknown)?;
                 args.push(subcommand.name.to_owned());
                 command = &subcommand.command;
+                foreign.extend(shared.into_iter().filter(|flag| !has(subcommand, flag)));
             }
             None => line.wants_help = true,
         }
     }
     line.allow(&flags(command).collect::<Vec<_>>());
     line.parse_rest(words)?;
+    if let Some(flag) = foreign.iter().find(|flag| line.is_given(flag.name)) {
+        return Err(format!("unknown flag: --{}", flag.name));
+    }
     if line.wants_help {
         args.push("--help".to_owned());
         return Ok(());
@@ -152,6 +159,7 @@ fn find<'c>(subcommands: &'c [SubCommandInfo], word: &str) -> Option<&'c SubComm
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ctl::k3s::K3s;
     use crate::ctl::registry::Registry;
     use crate::ctl::session;
 
@@ -166,6 +174,19 @@ mod tests {
     #[test]
     fn released_abbreviations_keep_their_meaning() {
         assert!(registry("d 2").unwrap().0.starts_with("diff") && registry("de").unwrap().0.starts_with("deleted"));
+    }
+
+    #[test]
+    fn released_flags_may_still_precede_the_subcommand() {
+        let k3s = |words: &str| {
+            let mut args = Vec::new();
+            normalise("k3s", &K3s::get_args_info(), &mut CommandLine::new(session::FLAGS), &mut words.split(' '), &mut args)?;
+            Ok::<_, String>(args.join(" "))
+        };
+        assert_eq!(k3s("--dry-run switch"), Ok("switch --dry-run --".into()));
+        for words in ["--dry-run status", "status --dry-run"] {
+            assert_eq!(k3s(words), Err("unknown flag: --dry-run".into()));
+        }
     }
 
     #[test]
