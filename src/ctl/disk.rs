@@ -6,7 +6,7 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
-use crate::board::disk::{Keep, Request};
+use crate::board::disk::{Keep, Request, show_location};
 use crate::config::lossless;
 use crate::terminal::Consent;
 
@@ -17,9 +17,9 @@ use crate::terminal::Consent;
     note = "No store is overwritten or deleted. After an interruption, run the same command again."
 )]
 pub struct Disk {
-    /// where the disk is mounted, or /var/lib/bramble to return to the card
-    #[argh(positional)]
-    dir: String,
+    /// where the disk is mounted, or /var/lib/bramble to return to the card; without it, show where the store is
+    #[argh(positional, arg_name = "[dir]")]
+    dir: Vec<String>,
     /// the store to use if both have data: disk or present; the other is moved aside
     #[argh(option, arg_name = "store")]
     keep: Option<Keep>,
@@ -36,7 +36,11 @@ impl Run for Disk {
         if Format::requested(line)? != Format::Simple {
             return Err(Exit::bad_feature("disk supports only --write-out=simple"));
         }
-        Request { dir: lossless::path(&self.dir), keep: self.keep, consent: Consent { dry_run: self.dry_run, yes: self.yes } }
-            .run()
+        let consent = Consent { dry_run: self.dry_run, yes: self.yes };
+        match &self.dir[..] {
+            [dir] => Request { dir: lossless::path(dir), keep: self.keep, consent }.run(),
+            [] if self.keep.is_none() && !self.yes && !self.dry_run => show_location(),
+            _ => Err(Exit::bad_args("name one directory, as in `sudo bramble disk /mnt/ssd`")),
+        }
     }
 }

@@ -47,7 +47,9 @@ pub struct Verify {
 impl Run for Verify {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
         if !self.unexpected.is_empty() {
-            return Err(Exit::bad_args("verify takes no arguments: name the directory with --data-dir"));
+            return Err(Exit::bad_args(
+                "verify takes no arguments: name the directory with --data-dir. To check a backup, run `bramble snapshot status FILE`",
+            ));
         }
         if Format::requested(line)? != Format::Simple {
             return Err(Exit::bad_feature("verify supports only --write-out=simple"));

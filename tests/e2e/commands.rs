@@ -168,6 +168,10 @@ fn native_commands_use_etcdctl_exit_codes() {
         ("registry get pod", 128, "needs an object"),
         ("verify", 128, "--data-dir"),
         ("verify dir", 128, "takes no arguments"),
+        ("verify backup.db", 128, "bramble snapshot status FILE"),
+        ("disk a b", 128, "name one directory"),
+        ("disk --yes", 128, "name one directory"),
+        ("cluster status -w table", 4, "not supported as output format"),
         ("verify --allow-gaps", 128, "requires --salvage"),
         ("-w table status", 4, "not supported"),
     ] {

@@ -30,6 +30,15 @@ pub use place::Place;
 pub use plan::Keep;
 pub use switch::relocate_without_store;
 
+/// `disk` without a directory.
+pub fn show_location() -> Result<(), Exit> {
+    let service = Service::inspect()?;
+    println_escaped!("The service keeps its store in {}.", service.config.data_dir.display());
+    service.check_disk_is_mounted()?;
+    println_lossy!("To move it, name a mounted disk: sudo bramble disk DIR");
+    Ok(())
+}
+
 /// The arguments of the command.
 pub struct Request {
     pub dir: PathBuf,

@@ -9,6 +9,7 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
+use super::status::Status;
 use crate::board::admin::clients;
 use crate::board::admin::plan::Command;
 use crate::board::cluster::{install, recover, rejoin};
@@ -21,7 +22,7 @@ pub use defaults::use_installed_certificates;
 /// Set up a cluster with mutual TLS, change its boards and certificates, or recover it.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
-    note = "Run install, recover and rejoin on the boards. The others write folders, on any machine.\nWith --ssh they also install \
+    note = "Run status, install, recover and rejoin on the boards. The others write folders, on any machine.\nWith --ssh they also install \
             them on the boards. Every command can be run again."
 )]
 pub struct Cluster {
@@ -45,6 +46,16 @@ enum Subcommand {
     NewCa(NewCa),
     Recover(Recover),
     Rejoin(Rejoin),
+    Status(ClusterStatus),
+}
+
+/// Show the members and their health, as `bramble status` does.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand, name = "status", example = "sudo {command_name}")]
+struct ClusterStatus {
+    /// print only the problems, and fail if there are any
+    #[argh(switch)]
+    check: bool,
 }
 
 /// Install a board's folder, and start or join the cluster. Run it as root on that board.
@@ -100,10 +111,9 @@ struct Rejoin {
 
 impl Run for Cluster {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        if Format::requested(line)? != Format::Simple {
-            return Err(Exit::bad_feature("cluster supports only --write-out=simple"));
-        }
         match self.command {
+            Subcommand::Status(ClusterStatus { check }) => Status { check }.run(line),
+            _ if Format::requested(line)? != Format::Simple => Err(Exit::bad_feature("cluster supports only --write-out=simple")),
             Subcommand::Init(init) => init.run(&Command::Init(parse_boards(&init.boards)?)),
             Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => {
                 install::install(&lossless::path(&folder), &install::Options { new_cluster, no_wait, remove, yes, dry_run })

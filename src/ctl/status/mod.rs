@@ -35,7 +35,7 @@ const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
 pub struct Status {
     /// print only the problems, and fail if there are any; for cron
     #[argh(switch)]
-    check: bool,
+    pub check: bool,
 }
 
 impl Run for Status {

@@ -131,11 +131,13 @@ task_ssd() {
     mount_disk pi1 ssd
     rehearsed pi1 'sudo bramble disk /mnt/ssd'
     changes_nothing on pi1 'sudo bramble disk /mnt/ssd'
+    changes_nothing on pi1 'sudo bramble disk | grep "store in /mnt/ssd/"'
     check_data
     create_objects on-ssd 10
     unplug pi1 ssd
     reboot_board pi1
     fails pi1 'sudo bramble status --check' 'sudo mount /mnt/ssd'
+    fails pi1 'sudo bramble disk' 'mount its disk'
     plug pi1 ssd
     follow pi1 'sudo mount /mnt/ssd'
     check_healthy

@@ -27,6 +27,7 @@ task_grow() {
     rehearsed laptop "bramble cluster init $(places pi2 pi1 pi3)--ssh"
     join_k3s pi2 pi3
     check_healthy
+    on pi2 'sudo bramble cluster status | grep pi3'
 }
 
 # Auth stays on for the cluster's later tasks.
