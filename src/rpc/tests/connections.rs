@@ -175,8 +175,9 @@ fn shutdown_drains_running_calls() {
     assert!(!stopped.is_finished());
     let refused = {
         let client = client.clone();
-        rig.executor.spawn(async move { client.begin(post("/test.Service/Echo")).await })
+        rig.run(async move { client.try_begin(post("/test.Service/Echo")).await.unwrap_err() })
     };
+    assert!(refused.is_go_away() && refused.reason() == Some(h2::Reason::NO_ERROR), "{refused}");
     let outcome = rig.run(async move {
         send(&mut stream, framed(b"two"), true).await;
         outcome(response).await
@@ -185,7 +186,6 @@ fn shutdown_drains_running_calls() {
     rig.settle();
     assert!(stopped.is_finished());
     assert!(client.ended.lock().unwrap().is_some());
-    drop(refused);
 }
 
 #[test]

@@ -347,8 +347,12 @@ impl Client {
 
     /// Starts a request and leaves its body open.
     pub async fn begin(&self, request: http::request::Builder) -> (ResponseFuture, SendStream<Bytes>) {
-        let mut ready = self.requests.clone().ready().await.unwrap();
-        ready.send_request(request.body(()).unwrap(), false).unwrap()
+        self.try_begin(request).await.unwrap()
+    }
+
+    /// Fails if the connection accepts no more streams.
+    pub async fn try_begin(&self, request: http::request::Builder) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
+        self.requests.clone().ready().await?.send_request(request.body(()).unwrap(), false)
     }
 
     /// Sends a complete request and reads the complete response.
