@@ -166,7 +166,8 @@ mod tests {
     fn order_is_preserved_at_any_write_size() {
         for step in [1, 7, 1000, ZERO_COPY_THRESHOLD, 100_000] {
             let mut outgoing = Outgoing::new();
-            let (mut expected, mut seen) = (Vec::new(), Vec::new());
+            let mut expected = Vec::new();
+            let mut seen = Vec::new();
             for round in 0..6u8 {
                 for length in
                     [1, ZERO_COPY_THRESHOLD, 20, ZERO_COPY_THRESHOLD + 1, ZERO_COPY_THRESHOLD - 1, 3 * ZERO_COPY_THRESHOLD]

@@ -96,7 +96,8 @@ impl SimpleTokens {
 
     /// Adds the token of the entry at `index`, and drops expired ones.
     pub fn insert(&mut self, index: u64, login: &Login, now: Duration) {
-        let (now, ttl) = (ticks(now), self.ttl);
+        let now = ticks(now);
+        let ttl = self.ttl;
         self.sessions.retain(|_, session| session.is_live(now, ttl));
         if self.sessions.len() >= MAX_TOKENS {
             let idlest = self.sessions.iter().min_by_key(|(_, session)| session.used.load(Ordering::Relaxed));

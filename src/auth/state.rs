@@ -115,7 +115,8 @@ impl AuthState {
         };
         let role =
             |(name, role): (&String, &Role)| authpb::Role { name: name.clone().into(), key_permission: role.permissions.clone() };
-        let (users, roles) = (self.users.iter().map(user).collect(), self.roles.iter().map(role).collect());
+        let users = self.users.iter().map(user).collect();
+        let roles = self.roles.iter().map(role).collect();
         StoredAuth { is_enabled: self.is_enabled, revision: self.revision, users, roles }
     }
 

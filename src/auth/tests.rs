@@ -130,7 +130,8 @@ fn revision_counts_changes_as_in_etcd() {
 
 #[test]
 fn failed_changes_have_no_effect() {
-    let (root, ann) = (Caller::internal(), Caller::user("ann", u64::MAX));
+    let root = Caller::internal();
+    let ann = Caller::user("ann", u64::MAX);
     let revoke_root = AuthUserRevokeRoleRequest { name: "root".into(), role: "root".into() };
     let bad_hash = AuthUserChangePasswordRequest { name: "ann".into(), hashed_password: "*".into(), ..Default::default() };
     for (caller, change, error) in [
@@ -231,7 +232,8 @@ fn passwords_have_at_most_72_bytes() {
 #[test]
 fn login_fails_after_a_change_since_the_password_was_verified() {
     let mut state = state();
-    let (ann, login) = (state.caller("ann"), AuthChange::Login(TokenSecret::generate(|| 0).login("ann")));
+    let ann = state.caller("ann");
+    let login = AuthChange::Login(TokenSecret::generate(|| 0).login("ann"));
     assert_eq!(state.apply(&ann, &login), Ok(()));
     state.apply(&Caller::internal(), &add_role("other")).unwrap();
     assert_eq!(state.apply(&ann, &login), Err(AuthError::OldRevision));
@@ -257,7 +259,8 @@ fn simple_token_expires_only_when_unused() {
 #[test]
 fn forged_and_revoked_simple_tokens_are_invalid() {
     let mut tokens = SimpleTokens::new(Duration::MAX);
-    let (ann, bob) = (issue(&mut tokens, 1, "ann", 0), issue(&mut tokens, 2, "bob", 0));
+    let ann = issue(&mut tokens, 1, "ann", 0);
+    let bob = issue(&mut tokens, 2, "bob", 0);
     // The first pass compares digests, and the second the remembered secret.
     for _ in 0..2 {
         for forged in ["", ".1", &ann[..17], &ann.replace(".1", ".2"), &ann.replacen('b', "c", 1)] {

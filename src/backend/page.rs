@@ -59,7 +59,8 @@ impl<'a> Page<'a> {
                 Kind::Leaf => "expected a leaf page",
             });
         }
-        let (lower, upper) = (usize::from(u16_at(bytes, LOWER)), usize::from(u16_at(bytes, UPPER)));
+        let lower = usize::from(u16_at(bytes, LOWER));
+        let upper = usize::from(u16_at(bytes, UPPER));
         if lower < PAGE_HEADER || !lower.is_multiple_of(2) || upper < lower || upper > bytes.len() {
             return Err("the page's free space has impossible bounds");
         }

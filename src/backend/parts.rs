@@ -174,7 +174,11 @@ mod tests {
     /// Simulates appending `rows` rows of `len` bytes. Returns the number of pages and the number
     /// of nodes.
     fn pages(len: usize, rows: usize) -> (usize, usize) {
-        let (mut last_leaf, mut leaves, mut free, mut overflow, mut parts) = (LastLeaf::new(PAGE, 0), 0, 0, 0, 0);
+        let mut last_leaf = LastLeaf::new(PAGE, 0);
+        let mut leaves = 0;
+        let mut free = 0;
+        let mut overflow = 0;
+        let mut parts = 0;
         let mut append = |last_leaf: &mut LastLeaf, key: usize, value: usize| {
             let node_bytes = last_leaf.node_bytes(key, value);
             if node_bytes > free {
@@ -217,7 +221,8 @@ mod tests {
     fn parts_rejoin_and_gaps_are_detected() {
         let row: Vec<u8> = (0..100).collect();
         let part = |number: u8, from: usize, to: usize| {
-            let (mut key, mut value) = (key(7), encode_remaining(100 - from).to_vec());
+            let mut key = key(7);
+            let mut value = encode_remaining(100 - from).to_vec();
             key.push(number);
             value.extend_from_slice(&row[from..to]);
             (key, value)

@@ -126,10 +126,12 @@ extern "C" fn on_fault(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_void
 /// Finds the address range at which the file is mapped. The file may have been opened under a
 /// temporary name that extends its own.
 pub(super) fn map_of(path: &Path) -> Option<(usize, usize)> {
-    let (inode, name) = (fs::metadata(path).ok()?.ino().to_string(), path.file_name()?.to_str()?);
+    let inode = fs::metadata(path).ok()?.ino().to_string();
+    let name = path.file_name()?.to_str()?;
     fs::read_to_string("/proc/self/maps").ok()?.lines().find_map(|line| {
         let mut words = line.split_whitespace();
-        let (range, found) = (words.next()?, words.nth(3)?);
+        let range = words.next()?;
+        let found = words.nth(3)?;
         let (begin, end) = range.split_once('-')?;
         let matches = found == inode && line.rsplit('/').next().is_some_and(|file| file.starts_with(name));
         let number = |text| usize::from_str_radix(text, 16).ok();

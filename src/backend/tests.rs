@@ -54,7 +54,10 @@ fn sample() -> Sample {
     let path = dir.path().join("db");
     let backend = Backend::open(&path, OPTIONS).unwrap();
     let rng = SimRandom::new(0x5eed);
-    let (mut rows, mut states, mut older, mut before) = (Rows::new(), [Rows::new(), Rows::new()], Vec::new(), Vec::new());
+    let mut rows = Rows::new();
+    let mut states = [Rows::new(), Rows::new()];
+    let mut older = Vec::new();
+    let mut before = Vec::new();
     for batch in 0..24_u64 {
         before = fs::read(&path).unwrap();
         states[0] = rows.clone();
@@ -62,7 +65,8 @@ fn sample() -> Sample {
             .write(|writer| {
                 writer.put(Table::Meta, b"batch", &batch.to_be_bytes())?;
                 for n in 0..30 {
-                    let (key, value) = (key(batch * 100 + n), value(&rng));
+                    let key = key(batch * 100 + n);
+                    let value = value(&rng);
                     writer.append(Table::Row, &key, &value)?;
                     rows.insert(key.to_vec(), value);
                 }
@@ -165,7 +169,8 @@ fn use_file(path: &Path, states: &[Rows]) -> Result<(), Fault> {
     assert_eq!(scanned, loaded);
     drop(reader);
     for n in 0..3_u64 {
-        let (deleted, key) = (loaded.keys().nth(loaded.len() / 3).unwrap().clone(), key(1_000_000 + n));
+        let deleted = loaded.keys().nth(loaded.len() / 3).unwrap().clone();
+        let key = key(1_000_000 + n);
         let written = backend.write(|writer| {
             writer.delete(Table::Row, &deleted)?;
             writer.append(Table::Row, &key, &[7; 9000])
@@ -196,12 +201,14 @@ fn number(name: &str, default: usize) -> usize {
 #[ignore = "a child process of the corruption tests"]
 fn corruption_child() {
     let Ok(note) = std::env::var("DAMAGE_NOTE") else { return };
-    let (seed, cases) = (number("DAMAGE_SEED", 1), number("DAMAGE_CASES", 0));
+    let seed = number("DAMAGE_SEED", 1);
+    let cases = number("DAMAGE_CASES", 0);
     let sample = sample();
     // The test syncs thousands of files, so prefer a tmpfs.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let path = dir.path().join("db");
-    let (mut rejected, mut right) = (0, 0);
+    let mut rejected = 0;
+    let mut right = 0;
     for page in 0..sample.pages() {
         // The quick test gives each page two of the cases.
         let shared =
@@ -243,7 +250,8 @@ fn torn_commit_leaves_previous_commit() {
             file.resize(sample.file.len(), 0);
         }
         for at in 2..file.len() / sample.page {
-            let (begin, end) = (at * sample.page, (at + 1) * sample.page);
+            let begin = at * sample.page;
+            let end = (at + 1) * sample.page;
             let (from, to) = match rng.index(5) {
                 0 => (begin, begin),
                 1 => (begin, begin + rng.index(sample.page / 512) * 512),

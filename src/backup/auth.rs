@@ -17,7 +17,8 @@ pub(crate) fn read(database: &Database) -> Result<AuthState, Fault> {
         Some(bytes) => u64::from_be_bytes(bytes[..].try_into().map_err(|_| corrupt("the auth revision is malformed"))?),
         None => 0,
     };
-    let (users, roles) = (read_bucket(database, AUTH_USERS)?, read_bucket(database, AUTH_ROLES)?);
+    let users = read_bucket(database, AUTH_USERS)?;
+    let roles = read_bucket(database, AUTH_ROLES)?;
     AuthState::from_stored(StoredAuth { is_enabled, revision, users, roles }).map_err(corrupt)
 }
 

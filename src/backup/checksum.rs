@@ -50,7 +50,8 @@ impl Verifier {
 
 /// Reads a snapshot to its end and checks it. `progress` receives the number of bytes read so far.
 pub fn verify(mut snapshot: impl Read, progress: &dyn Fn(u64)) -> Result<Checksum, Fault> {
-    let (mut verifier, mut buffer) = (Verifier::new(), vec![0; 128 << 10]);
+    let mut verifier = Verifier::new();
+    let mut buffer = vec![0; 128 << 10];
     loop {
         match snapshot.read(&mut buffer) {
             Ok(0) => return verifier.finish(),

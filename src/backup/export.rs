@@ -114,8 +114,10 @@ fn write_rows(
     pause: &mut dyn FnMut() -> Result<(), Fault>,
 ) -> Result<(), Fault> {
     keyspace.rewind();
-    let (mut rows, mut bytes) = (Vec::new(), Vec::new());
-    let (mut last_main, mut has_more) = (1, true);
+    let mut rows = Vec::new();
+    let mut bytes = Vec::new();
+    let mut last_main = 1;
+    let mut has_more = true;
     while has_more {
         // The callback runs under the store's lock and the sink may block, so rows are copied out first.
         has_more = keyspace.page(BATCH_BYTES, |revision, row| {

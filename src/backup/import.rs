@@ -108,7 +108,8 @@ fn copy_rows(
     let leases: BTreeSet<i64> = leases.iter().map(|lease| lease.id.0).collect();
     // Keys whose newest row so far refers to a missing lease. Usually a later tombstone removes them again.
     let mut orphans: BTreeMap<Vec<u8>, Revision> = BTreeMap::new();
-    let (mut last, mut done) = (Revision::default(), 0);
+    let mut last = Revision::default();
+    let mut done = 0;
     database.scan(schema::KEY, &mut |key, value| {
         done += (key.len() + value.len()) as u64;
         progress("Restoring", done, database.size());

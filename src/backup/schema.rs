@@ -67,7 +67,9 @@ impl RevisionKey {
     pub fn decode(key: &[u8]) -> Result<RevisionKey, Fault> {
         let malformed = || corrupt("a revision is malformed or out of range");
         let Some((mut fields, suffix @ (b"" | b"t"))) = key.split_at_checked(17) else { return Err(malformed()) };
-        let (main, separator, sub) = (fields.get_i64(), fields.get_u8(), fields.get_u64());
+        let main = fields.get_i64();
+        let separator = fields.get_u8();
+        let sub = fields.get_u64();
         if !(0..=Revision::MAIN_MAX).contains(&main) || separator != b'_' || sub >= Revision::SUB_END.into() {
             return Err(malformed());
         }

@@ -63,7 +63,9 @@ pub fn scratch_dir(snapshot: &Path) -> PathBuf {
 }
 
 fn summarise(database: &Database, progress: Progress<'_>) -> Result<SnapshotStatus, Fault> {
-    let (mut hash, mut revision, mut done) = (0, 0, 0);
+    let mut hash = 0;
+    let mut revision = 0;
+    let mut done = 0;
     let mut live: BTreeSet<Box<[u8]>> = BTreeSet::new();
     for bucket in database.buckets() {
         hash = crc32c_append(hash, bucket);

@@ -143,7 +143,8 @@ impl<'a> Scan<'a> {
     }
 
     fn subtree(&mut self, page: u64, depth: usize) -> Result<(), Fault> {
-        let (file, page_bytes) = (&self.database.file, self.database.meta.page_bytes as u64);
+        let file = &self.database.file;
+        let page_bytes = self.database.meta.page_bytes as u64;
         self.mark_visited(page)?;
         let mut prefix = read(file, page * page_bytes, page_bytes)?;
         if (&prefix[..]).get_u64_le() != page {
@@ -162,7 +163,8 @@ impl<'a> Scan<'a> {
         if !(FIRST_DATA_PAGE..self.database.meta.pages).contains(&page) {
             return Err(corrupt(page, "the page is outside the database"));
         }
-        let (byte, bit) = (&mut self.visited[(page / 8) as usize], 1 << (page % 8));
+        let byte = &mut self.visited[(page / 8) as usize];
+        let bit = 1 << (page % 8);
         if *byte & bit != 0 {
             return Err(corrupt(page, "the page is referenced twice"));
         }
@@ -173,7 +175,8 @@ impl<'a> Scan<'a> {
     fn node(&mut self, node: &Node<'_>, depth: usize) -> Result<(), Fault> {
         let too_short = || corrupt(node.page, "the element table does not fit the page");
         let mut header = node.prefix.get(8..HEADER_BYTES).ok_or_else(too_short)?;
-        let (kind, count) = (header.get_u16_le(), usize::from(header.get_u16_le()));
+        let kind = header.get_u16_le();
+        let count = usize::from(header.get_u16_le());
         let table = node.prefix[HEADER_BYTES..].get(..count * ELEMENT_BYTES).ok_or_else(too_short)?;
         match kind {
             LEAF_PAGE => self.leaf(node, table),

@@ -41,7 +41,8 @@ fn decode(bytes: &[u8]) -> Result<Entries, Fault> {
 
 /// File offset and child count of each branch in a file of 4 KiB pages.
 fn branches(file: &[u8]) -> Vec<(usize, u16)> {
-    let (mut found, mut offset) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut offset = 0;
     while offset < file.len() {
         let mut header = &file[offset + 8..];
         if let (BRANCH_PAGE, count) = (header.get_u16_le(), header.get_u16_le()) {
@@ -79,7 +80,8 @@ fn contents_that_change_between_the_passes_are_an_error() {
 #[test]
 fn corruption_is_named() {
     let file = encode(4096, &entries(5, 15_000));
-    let (leaf, (branch, _)) = (2 * 4096, branches(&file)[0]);
+    let leaf = 2 * 4096;
+    let (branch, _) = branches(&file)[0];
     let cases: [(usize, &[u8], &str); 9] = [
         (leaf, &[9], "wrong id"),
         (leaf + 8, &[0x10], "neither a leaf nor a branch"),

@@ -153,7 +153,8 @@ impl<'a> Builder<'a> {
 
     /// Emits the open node and returns its page id.
     fn write_node(&mut self, kind: u16, elements: &[u8]) -> Result<u64, Fault> {
-        let (id, table_end) = (self.next_page, HEADER_BYTES + elements.len());
+        let id = self.next_page;
+        let table_end = HEADER_BYTES + elements.len();
         let pages = (table_end + self.data.len()).div_ceil(self.page_bytes);
         self.next_page += pages as u64;
         if let Some(sink) = &mut self.sink {

@@ -158,7 +158,8 @@ fn start(
     acceptor: PeerAcceptor,
 ) -> Result<Option<Server>, Fault> {
     let (result_sender, result) = channel::bounded(1);
-    let (owned_config, host) = (config.clone(), host.clone());
+    let owned_config = config.clone();
+    let host = host.clone();
     let own_urls = if extra.sets_member_local_addr { &config.initial_advertise_peer_urls[..] } else { &[] };
     let transport_context = TransportContext {
         executor: acceptor.executor.clone(),
@@ -278,10 +279,13 @@ impl PeerAcceptor {
         executor: Arc<Executor<'static>>,
         timers: Arc<dyn Timers>,
     ) -> PeerAcceptor {
-        let (endpoints, links) = (Arc::<PeerEndpoints>::default(), Arc::<OnceLock<Links>>::default());
+        let endpoints = Arc::<PeerEndpoints>::default();
+        let links = Arc::<OnceLock<Links>>::default();
         let is_new = Arc::<AtomicBool>::default();
         let serve = {
-            let (links, timers, is_new) = (links.clone(), timers.clone(), is_new.clone());
+            let links = links.clone();
+            let timers = timers.clone();
+            let is_new = is_new.clone();
             let endpoints = endpoints.clone();
             move |stream, from, is_known: MarkIdentified| -> BoxFuture<()> {
                 match links.get() {

@@ -110,7 +110,8 @@ fn host_and_port(text: &str) -> String {
 fn service_port<'a>(services: &'a str, name: &str) -> Option<&'a str> {
     services.lines().find_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
-        let (first, port) = (words.next()?, words.next()?.strip_suffix("/tcp")?);
+        let first = words.next()?;
+        let port = words.next()?.strip_suffix("/tcp")?;
         words.chain([first]).any(|known| known.eq_ignore_ascii_case(name)).then_some(port)
     })
 }

@@ -358,7 +358,8 @@ mod tests {
 
     #[test]
     fn unresponsive_endpoint_fails_over() {
-        let (hole, live) = (Blackhole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let hole = Blackhole::new();
+        let live = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoints = [hole.addr, live.local_addr().unwrap()].map(|addr| Endpoint::parse(&addr.to_string())).into();
         let mut client = Client::new(Options { endpoints, dial_timeout: Duration::from_millis(50), ..Options::default() });
         assert!(block_on(client.connection(Some(Instant::now() + Duration::from_secs(20)))).is_ok());

@@ -82,13 +82,15 @@ mod tests {
 
     /// The number of retries of a request that always fails with `message`.
     fn retries(credentials: &Credentials, message: &str) -> usize {
-        let (mut token, mut renewals) = (Token::Known("old".into()), Renewals::default());
+        let mut token = Token::Known("old".into());
+        let mut renewals = Renewals::default();
         (0..1000).take_while(|_| token.on_error(credentials, message, &mut renewals)).count()
     }
 
     #[test]
     fn only_curable_errors_are_retried_and_not_forever() {
-        let (user, max) = (Credentials::User("a".into(), "b".into()), usize::from(MAX_RENEWALS));
+        let user = Credentials::User("a".into(), "b".into());
+        let max = usize::from(MAX_RENEWALS);
         for message in [INVALID_TOKEN, NO_TOKEN, OLD_REVISION] {
             assert_eq!(retries(&user, message), max);
             assert_eq!(retries(&Credentials::Token("fixed".into()), message), 0);

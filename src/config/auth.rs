@@ -74,7 +74,8 @@ impl TokenType {
     /// Parses `TYPE,NAME=VALUE,...`.
     fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<TokenType, String> {
         let mut parts = text.split(',');
-        let (kind, mut options) = (parts.next().unwrap_or_default(), BTreeMap::new());
+        let kind = parts.next().unwrap_or_default();
+        let mut options = BTreeMap::new();
         for part in parts {
             let option = part.split_once('=').filter(|(_, value)| !value.contains('='));
             let (name, value) = option.ok_or_else(|| format!("has the option {}, which is not NAME=VALUE", quote(part)))?;

@@ -47,7 +47,8 @@ impl Config {
         let Err(why) = same_urls(&advertised, local, resolve) else {
             return Ok(());
         };
-        let (advertised_text, name) = (advertised.join(","), &self.name);
+        let advertised_text = advertised.join(",");
+        let name = &self.name;
         let missing: Vec<String> =
             local.iter().filter(|url| !advertised.contains(url)).map(|url| format!("{name}={url}")).collect();
         if !missing.is_empty() {
@@ -57,7 +58,8 @@ impl Config {
         }
         let own: Vec<String> = advertised.iter().map(|url| format!("{name}={url}")).collect();
         let missing: Vec<&str> = advertised.iter().filter(|url| !local.contains(url)).map(String::as_str).collect();
-        let (missing, own) = (missing.join(","), own.join(","));
+        let missing = missing.join(",");
+        let own = own.join(",");
         Err(Fault::new(format!("--initial-advertise-peer-urls has {missing} but missing from --initial-cluster={own}")))
     }
 
@@ -101,7 +103,8 @@ pub fn same_urls(
         resolved.sort_unstable();
         Ok::<_, String>(resolved)
     };
-    let (ours, theirs) = (resolved(ours)?, resolved(theirs)?);
+    let ours = resolved(ours)?;
+    let theirs = resolved(theirs)?;
     match ours.iter().zip(&theirs).find(|(a, b)| (a.0, &a.1, &a.2) != (b.0, &b.1, &b.2)) {
         None => Ok(()),
         Some((a, b)) => Err(format!("resolved urls: {} != {}", quote(&a.3), quote(&b.3))),

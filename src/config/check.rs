@@ -332,7 +332,8 @@ fn auto_compaction(raw: &RawArgs, mode: CompactionMode, notices: &mut Vec<Notice
 }
 
 fn check_gates(gates: &Gates, notices: &mut Vec<Notice>) -> Result<(), String> {
-    let (checkpoint, persist) = (gates.enabled("LeaseCheckpoint"), gates.enabled("LeaseCheckpointPersist"));
+    let checkpoint = gates.enabled("LeaseCheckpoint");
+    let persist = gates.enabled("LeaseCheckpointPersist");
     if persist && !checkpoint {
         return Err("enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint".into());
     }

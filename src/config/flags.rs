@@ -41,7 +41,8 @@ pub enum CommandLine {
 
 /// Parses the arguments after the program name. Errors have Go's texts.
 pub fn read(args: &[String]) -> Result<CommandLine, String> {
-    let (mut settings, mut notices) = (Vec::new(), Vec::new());
+    let mut settings = Vec::new();
+    let mut notices = Vec::new();
     let mut rest = args.iter();
     while let Some(arg) = rest.next() {
         let Some(body) = flag_body(arg)? else {

@@ -41,7 +41,8 @@ const IGNORED_SUITES: [&str; 19] = [
 
 /// The minimum and maximum TLS version.
 pub fn versions(raw: &RawArgs) -> Result<(TlsVersion, TlsVersion), String> {
-    let (min_text, max_text) = (raw.tls_min_version.as_deref().unwrap_or("TLS1.2"), raw.tls_max_version.as_deref().unwrap_or(""));
+    let min_text = raw.tls_min_version.as_deref().unwrap_or("TLS1.2");
+    let max_text = raw.tls_max_version.as_deref().unwrap_or("");
     let min = version(min_text)?.unwrap_or(TlsVersion::Tls12);
     let max = version(max_text)?.unwrap_or(TlsVersion::Tls13);
     if min > max {
@@ -253,15 +254,18 @@ fn warn_ignored_flags(
 fn check_files(tls: &Tls, prefix: &str) -> Result<(), String> {
     let shown = |file: &Option<std::path::PathBuf>| file.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
     if !tls.auto_tls && (tls.cert_file.is_none() || tls.key_file.is_none()) {
-        let (key, cert) = (shown(&tls.key_file), shown(&tls.cert_file));
+        let key = shown(&tls.key_file);
+        let cert = shown(&tls.cert_file);
         return Err(format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]"));
     }
     if tls.client_cert_file.is_some() != tls.client_key_file.is_some() {
-        let (key, cert) = (shown(&tls.client_key_file), shown(&tls.client_cert_file));
+        let key = shown(&tls.client_key_file);
+        let cert = shown(&tls.client_cert_file);
         return Err(format!("ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, cert: {cert}]"));
     }
     if !tls.allowed_cns.is_empty() && !tls.allowed_hostnames.is_empty() {
-        let (cns, hosts) = (list(&tls.allowed_cns), list(&tls.allowed_hostnames));
+        let cns = list(&tls.allowed_cns);
+        let hosts = list(&tls.allowed_hostnames);
         return Err(format!("AllowedCNs and AllowedHostnames are mutually exclusive (cns={cns}, hostnames={hosts})"));
     }
     if tls.client_cert_auth && tls.trusted_ca_file.is_none() {

@@ -208,7 +208,8 @@ impl Value for Gates {
             let Some((name, value)) = pair.split_once('=') else {
                 return Err(format!("missing bool value for {}", pair.trim()));
             };
-            let (name, value) = (name.trim(), value.trim());
+            let name = name.trim();
+            let value = value.trim();
             let on = bool::parse(value).map_err(|_| {
                 format!("invalid value of {name}={value}, err: strconv.ParseBool: parsing {}: invalid syntax", quote(value))
             })?;

@@ -123,7 +123,8 @@ impl<'a> Reader<'a> {
     /// Parses a map. Entries merged with `<<` come first, so that the map's own entries override
     /// them.
     fn entries(&mut self) -> Result<Vec<Entry>, ParseError> {
-        let (mut merged, mut own) = (Vec::new(), Vec::new());
+        let mut merged = Vec::new();
+        let mut own = Vec::new();
         loop {
             let key = match self.next()? {
                 (Event::MappingEnd, _) => break,

@@ -71,7 +71,9 @@ impl Load {
 
 /// `check perf`
 pub fn perf(line: &CommandLine) -> Result<(), Exit> {
-    let (load, duration, prefix) = (Load::parse(line.text("load"))?, line.duration("duration"), line.bytes("prefix"));
+    let load = Load::parse(line.text("load"))?;
+    let duration = line.duration("duration");
+    let prefix = line.bytes("prefix");
     if duration.is_zero() {
         return Err(Exit::bad_args("--duration must be positive"));
     }
@@ -211,9 +213,11 @@ impl Samples {
             lines.push("FAIL: too many errors".to_owned());
             lines.extend(self.errors.iter().map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}")));
         }
-        let (rate, stddev) = (f64::from(self.count) / elapsed.as_secs_f64(), self.stddev());
+        let rate = f64::from(self.count) / elapsed.as_secs_f64();
+        let stddev = self.stddev();
         let is_fast = rate > MIN_THROUGHPUT * f64::from(load.writes_per_second);
-        let (is_prompt, is_steady) = (self.slowest <= MAX_LATENCY, stddev <= MAX_STDDEV);
+        let is_prompt = self.slowest <= MAX_LATENCY;
+        let is_steady = stddev <= MAX_STDDEV;
         let has_passed = self.errors.is_empty() && is_fast && is_prompt && is_steady;
         lines.extend([
             format!("{} {} writes/s", if is_fast { "PASS: Throughput is" } else { "FAIL: Throughput too low:" }, rate.ceil()),

@@ -93,7 +93,8 @@ fn call_each<R>(
     what: &str,
     call: impl Fn(&mut Session) -> Result<R, Exit>,
 ) -> Result<Responses<R>, Exit> {
-    let (mut responses, mut last_error) = (Vec::new(), None);
+    let mut responses = Vec::new();
+    let mut last_error = None;
     for endpoint in endpoints(line, session)? {
         session.client = session.client_for(std::slice::from_ref(&endpoint));
         match call(session) {

@@ -56,7 +56,8 @@ pub const DEL: &[Flag] = &[
 /// Returns the key and range end selected by the arguments, `--prefix` and `--from-key`.
 fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), Exit> {
     let key = lossless::bytes(&line.args[0]);
-    let (prefix, from_key) = (line.is_on("prefix"), line.is_on("from-key"));
+    let prefix = line.is_on("prefix");
+    let from_key = line.is_on("from-key");
     if let Some(end) = line.args.get(1) {
         if prefix || from_key {
             let why = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";

@@ -50,7 +50,8 @@ fn as_connection_error(exit: Exit) -> Exit {
 /// `lease timetolive ID`
 pub fn time_to_live(line: &CommandLine) -> Result<(), Exit> {
     let [id] = &line.args[..] else { return Err(Exit::bad_args("lease timetolive command needs lease ID as argument")) };
-    let (id, keys) = (lease_id(id, " arg")?, line.is_on("keys"));
+    let id = lease_id(id, " arg")?;
+    let keys = line.is_on("keys");
     let mut session = Session::open(line)?;
     let response = session.call_without_timeout(&LeaseTimeToLiveRequest { id, keys }).map_err(as_connection_error)?;
     session.show(&TimeToLive(response, keys))

@@ -57,7 +57,8 @@ pub fn elect(line: &CommandLine) -> Result<(), Exit> {
 
 /// Prints the current leader and each later one, until a signal arrives.
 fn observe(line: &CommandLine, name: &str) -> Result<(), Exit> {
-    let (mut queue, mut signals) = (Queue::open(line, name)?, signals()?);
+    let mut queue = Queue::open(line, name)?;
+    let mut signals = signals()?;
     let mut shown = 0;
     loop {
         let next = async { queue.first(|kv| kv.is_some_and(|kv| kv.mod_revision != shown)).await.map(Some) };
@@ -107,7 +108,8 @@ impl Queue {
     async fn first(&mut self, is_awaited: impl Fn(Option<&KeyValue>) -> bool) -> Result<RangeResponse, Exit> {
         let client = &mut self.session.client;
         let prefix = lossless::bytes(&self.prefix);
-        let (key, range_end) = (Bytes::from(prefix.clone()), Bytes::from(prefix_end(&prefix)));
+        let key = Bytes::from(prefix.clone());
+        let range_end = Bytes::from(prefix_end(&prefix));
         let oldest = RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),
@@ -123,7 +125,8 @@ impl Queue {
             }
             if self.events.is_empty() {
                 let start_revision = response.header.unwrap_or_default().revision + 1;
-                let (key, range_end) = (key.clone(), range_end.clone());
+                let key = key.clone();
+                let range_end = range_end.clone();
                 let create = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
                 self.events.add(client, create)?;
             }
@@ -151,7 +154,8 @@ impl Queue {
         });
 
         let key = format!("{}{:x}", self.prefix, lease.id);
-        let (own_key, value) = (Bytes::from(lossless::bytes(&key)), Bytes::from(lossless::bytes(value)));
+        let own_key = Bytes::from(lossless::bytes(&key));
+        let value = Bytes::from(lossless::bytes(value));
         let acquired = async {
             let put = PutRequest { key: own_key.clone(), value, lease: lease.id, ..PutRequest::default() };
             let written = self.session.client.call(&put, None).await?.header.unwrap_or_default().revision;

@@ -212,7 +212,8 @@ pub fn tls(line: &CommandLine, names: &TlsFlags) -> Result<Tls, Exit> {
         "" => Ok(None),
         path => Ok(Some(lossless::path(path))),
     };
-    let (client_cert_file, client_key_file) = (file(names.cert)?, file(names.key)?);
+    let client_cert_file = file(names.cert)?;
+    let client_key_file = file(names.key)?;
     if client_cert_file.is_some() != client_key_file.is_some() {
         return Err(Exit::bad_args(format!("--{} and --{} must be set together", names.cert, names.key)));
     }

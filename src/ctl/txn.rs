@@ -84,7 +84,9 @@ fn compare(text: &str) -> Result<Compare, Exit> {
     let malformed = |why: &str| Exit::invalid_input(format!("malformed comparison: {text}{why}"));
     let (target, rest) = text.split_once('(').ok_or_else(|| malformed(""))?;
     // Keep the parts that parse, because etcdctl's error message quotes them.
-    let (mut key, mut operator, mut value) = (String::new(), "", None);
+    let mut key = String::new();
+    let mut operator = "";
+    let mut value = None;
     if let Some((found, rest)) = unquote(rest) {
         key = found;
         if let Some(rest) = rest.strip_prefix(')') {

@@ -46,7 +46,8 @@ struct Watches {
 
 /// `watch [KEY [END]] [-- COMMAND...]`
 pub fn watch(line: &CommandLine) -> Result<(), Exit> {
-    let (key, end) = (line.text("watch-key"), line.text("watch-range-end"));
+    let key = line.text("watch-key");
+    let end = line.text("watch-range-end");
     if key.is_empty() && !end.is_empty() {
         let why = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}", quote(end));
         return Err(Exit::bad_args(why));
@@ -68,7 +69,8 @@ pub fn watch(line: &CommandLine) -> Result<(), Exit> {
 /// command line, which holds the environment settings.
 fn watch_request(line: &CommandLine, variables: &CommandLine) -> Result<(WatchCreateRequest, Vec<String>), String> {
     let before = line.before_dashes.unwrap_or(line.args.len());
-    let (mut keys, command) = (line.args[..before].to_vec(), line.args[before..].to_vec());
+    let mut keys = line.args[..before].to_vec();
+    let command = line.args[before..].to_vec();
     if line.before_dashes.is_some() && command.is_empty() {
         return Err("bad number of arguments (found separator --, but no commands)".into());
     }

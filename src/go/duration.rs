@@ -88,7 +88,9 @@ fn leading_digits(text: &str) -> &str {
 pub fn format_duration(nanos: Nanos) -> String {
     let sign = if nanos.0 < 0 { "-" } else { "" };
     let n = nanos.0.unsigned_abs();
-    let (hours, minutes, seconds) = (n / 3_600_000_000_000, n / 60_000_000_000 % 60, n % 60_000_000_000);
+    let hours = n / 3_600_000_000_000;
+    let minutes = n / 60_000_000_000 % 60;
+    let seconds = n % 60_000_000_000;
     let decimal = |n: u64, unit: u64| {
         let digits = unit.ilog10() as usize;
         let text = format!("{}.{:0digits$}", n / unit, n % unit);

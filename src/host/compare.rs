@@ -7,7 +7,8 @@ use std::cmp::Ordering;
 #[inline]
 fn compare(left: &[u8], right: &[u8]) -> Ordering {
     const WORD: usize = size_of::<usize>();
-    let ((left_words, left_rest), (right_words, right_rest)) = (left.as_chunks::<WORD>(), right.as_chunks::<WORD>());
+    let (left_words, left_rest) = left.as_chunks::<WORD>();
+    let (right_words, right_rest) = right.as_chunks::<WORD>();
     for (left, right) in left_words.iter().zip(right_words) {
         if usize::from_ne_bytes(*left) != usize::from_ne_bytes(*right) {
             return usize::from_be_bytes(*left).cmp(&usize::from_be_bytes(*right));

@@ -102,7 +102,8 @@ pub(crate) struct WritePath {
 impl WritePath {
     /// Inspects `dir` and its files, and changes nothing.
     pub fn of(dir: &Path, is_own: IsOwn) -> WritePath {
-        let (file_system, files) = (name(dir), files(dir, is_own).unwrap_or_default());
+        let file_system = name(dir);
+        let files = files(dir, is_own).unwrap_or_default();
         let is_copy_on_write = match file_system {
             "btrfs" => files.iter().any(|file| has_nocow(file).is_ok_and(|nocow| !nocow)),
             other => matches!(other, "bcachefs" | "zfs"),

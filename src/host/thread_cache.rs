@@ -90,7 +90,8 @@ struct Cache {
 impl Cache {
     #[inline]
     fn take(&self, class: usize) -> *mut u8 {
-        let (bin, size) = (&self.bins[class], block_size(class));
+        let bin = &self.bins[class];
+        let size = block_size(class);
         let Some(block) = bin.pop(size) else { return bin.refill(size) };
         if class >= SMALL_CLASSES {
             self.large_bytes.set(self.large_bytes.get() - size);
@@ -102,7 +103,8 @@ impl Cache {
     /// `block` must be an unused block of [`HEAP`] with the size of `class`.
     #[inline]
     unsafe fn put(&self, class: usize, block: *mut u8) {
-        let (bin, size) = (&self.bins[class], block_size(class));
+        let bin = &self.bins[class];
+        let size = block_size(class);
         // SAFETY: the caller guarantees it.
         unsafe { bin.push(block, size) };
         if class >= SMALL_CLASSES {

@@ -343,7 +343,8 @@ impl Client {
     }
 
     fn handle_go_away(&mut self, payload: &[u8], each: &mut dyn FnMut(Event)) {
-        let (last, reason) = (u32_at(payload, 0) & 0x7fff_ffff, u32_at(payload, 4));
+        let last = u32_at(payload, 0) & 0x7fff_ffff;
+        let reason = u32_at(payload, 4);
         let debug_data = String::from_utf8_lossy(&payload[8..]);
         self.goaway = Some(format!("the server sent GOAWAY (HTTP/2 error {reason}: {debug_data})"));
         // The server will never process streams above the last stream identifier (RFC 9113 §6.8).

@@ -69,7 +69,8 @@ mod tests {
     #[test]
     fn lookup_survives_any_close_order() {
         for step in [1, 2, 3, 7, 50, 99] {
-            let (mut open_streams, mut model) = (OpenStreams::default(), BTreeMap::new());
+            let mut open_streams = OpenStreams::default();
+            let mut model = BTreeMap::new();
             let mut number = 1;
             for round in 0..2_000_u32 {
                 open_streams.push(number, round as usize);

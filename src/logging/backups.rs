@@ -73,7 +73,8 @@ impl Backups {
         let mut outcome = Ok(());
         // Oldest first, so that deletion frees the space that compression needs.
         for (at, time) in times.iter().enumerate() {
-            let (plain, gzip) = (self.path(time, b""), self.path(time, GZIP));
+            let plain = self.path(time, b"");
+            let gzip = self.path(time, GZIP);
             if *time < cutoff || (max_backups > 0 && (times.len() - at) as u64 > max_backups) {
                 outcome = outcome.and(remove(&plain)).and(remove(&gzip));
             } else if compress && plain.exists() {

@@ -292,7 +292,8 @@ mod tests {
     #[test]
     fn floor_is_available_when_the_parent_is_full() {
         let process = Budget::new(100);
-        let (greedy, modest) = (process.child(1000, 10), process.child(1000, 10));
+        let greedy = process.child(1000, 10);
+        let modest = process.child(1000, 10);
         let _held = greedy.charge(100);
         assert!(!greedy.has_capacity());
         let mut small = modest.charge(0);

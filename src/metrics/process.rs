@@ -85,7 +85,8 @@ fn boot_time(stat: &str) -> Option<u64> {
 /// line of values.
 fn network(netstat: &str) -> Option<(u64, u64)> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));
-    let (names, numbers) = (lines.next()?, lines.next()?);
+    let names = lines.next()?;
+    let numbers = lines.next()?;
     let number = |wanted: &str| {
         let mut pairs = names.split_ascii_whitespace().zip(numbers.split_ascii_whitespace());
         pairs.find(|(name, _)| *name == wanted)?.1.parse().ok()

@@ -174,7 +174,8 @@ fn verify_and_commit(source: &Source, staging: Staging, origin: &[u8], progress:
         let mut member = StoppedMember::staged(&staging.member, &staging.wal);
         let mut converted = member.verify()?;
         source.compare(&mut converted, progress)?;
-        let (identity, stats) = (converted.identity, converted.stats);
+        let identity = converted.identity;
+        let stats = converted.stats;
         Outcome::Migrated { identity, revision: stats.current, keys: stats.keys, leases: converted.view.leases.len() }
     };
     let path = DataDir::of_member(&staging.member).migration_origin();

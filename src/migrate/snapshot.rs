@@ -35,7 +35,8 @@ impl Snapshot {
             leases.insert(schema::Lease::decode(value).map_err(|_| schema::corrupt("a lease is malformed"))?.id);
             Ok(())
         })?;
-        let (mut last, mut done) = (0, 0);
+        let mut last = 0;
+        let mut done = 0;
         let survey = Survey::take(compacted, leases, |visit| {
             self.backup.database.scan(schema::KEY, &mut |key, value| {
                 done += (key.len() + value.len()) as u64;

@@ -62,7 +62,8 @@ impl Location {
             return Ok(Location::EtcdDirectory(dir.to_owned()));
         }
         for k3s in K3S_DIRS.map(|below| dir.join(below)) {
-            let (sqlite, etcd) = (k3s.join("state.db"), k3s.join("etcd"));
+            let sqlite = k3s.join("state.db");
+            let etcd = k3s.join("etcd");
             match (sqlite.exists(), is_etcd(&etcd)) {
                 (true, true) => {
                     return Err(Fault::new(format!(

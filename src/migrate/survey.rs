@@ -56,12 +56,15 @@ impl Survey {
         leases: BTreeSet<i64>,
         scan: impl FnOnce(RowVisitor<'_>) -> Result<(), Fault>,
     ) -> Result<Survey, Fault> {
-        let (mut last, mut footprint, mut digest) = (1, Footprint::default(), Digest::default());
+        let mut last = 1;
+        let mut footprint = Footprint::default();
+        let mut digest = Digest::default();
         let mut keys: BTreeMap<Box<[u8]>, KeyState> = BTreeMap::new();
         scan(&mut |revision, row| {
             last = last.max(revision.main);
             footprint.add_row(encode_row(&row).len());
-            let (checksum, key) = (checksum(revision, row, &leases), keys.entry(row.key.into()).or_default());
+            let checksum = checksum(revision, row, &leases);
+            let key = keys.entry(row.key.into()).or_default();
             key.is_live = !row.is_tombstone();
             if revision.main > compacted {
                 digest.add(checksum);
@@ -99,7 +102,9 @@ impl Survey {
 
     /// Fails unless the converted store has the surveyed revisions, keys, leases and rows.
     pub fn compare(&self, converted: &mut Verified, progress: Progress<'_>) -> Result<(), Fault> {
-        let (mut digest, mut done, mut has_more) = (Digest::default(), 0, true);
+        let mut digest = Digest::default();
+        let mut done = 0;
+        let mut has_more = true;
         while has_more {
             // The store has already dropped the rows that the compaction supersedes.
             has_more = converted.view.keyspace.page(BATCH_BYTES, |revision, bytes| {

@@ -50,7 +50,8 @@ impl Store {
         if !is_walked {
             return true;
         }
-        let (compacted, pruned) = (state.compacted, std::mem::take(&mut state.pruned));
+        let compacted = state.compacted;
+        let pruned = std::mem::take(&mut state.pruned);
         drop(state);
         let garbage = Garbage::new(compacted, pruned);
         let mut state = self.state_mut();

@@ -35,7 +35,8 @@ impl Store {
     /// fault if the checkpoint cannot be read.
     pub fn hash_kv(&self, revision: i64) -> StoreResult<HashKv> {
         let state = self.state();
-        let (compacted, current) = (state.compacted, state.current);
+        let compacted = state.compacted;
+        let current = state.current;
         if revision > 0 && revision < compacted {
             return Ok(Err(Error::Compacted));
         }

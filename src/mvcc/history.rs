@@ -123,7 +123,8 @@ impl Store {
         if !state.recent.covers(start) && from <= current {
             // Scan the checkpoint up to the first in-memory row. The reader opens after the lock is
             // released: it may see newer rows, but can only miss compacted ones.
-            let (backend, end) = (state.backend.clone(), state.recent.first().unwrap_or(Revision::first_of(current + 1)));
+            let backend = state.backend.clone();
+            let end = state.recent.first().unwrap_or(Revision::first_of(current + 1));
             drop(state);
             let reader = backend.reader().map_err(HistoryError::Fault)?;
             let scanned = reader.scan(Table::Row, &start.to_key(), |key, row| {

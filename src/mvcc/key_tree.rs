@@ -130,7 +130,9 @@ impl KeyTree {
 
     /// Estimates from the tree's top levels in which of `parts` equal parts of the tree `key` lies.
     pub fn quantile(&self, key: &[u8], parts: usize) -> usize {
-        let (mut node, mut first, mut width) = (&self.root, 0, parts);
+        let mut node = &self.root;
+        let mut first = 0;
+        let mut width = parts;
         while width > 1
             && let Items::Branch(children) = &node.items
         {
@@ -237,7 +239,8 @@ impl Node {
             Items::Leaf(indexes) => match self.keys.search(key) {
                 Ok(at) => {
                     let index = &mut indexes[at];
-                    let (was_live, row) = (index.live().is_some(), next_row(Some(index)));
+                    let was_live = index.live().is_some();
+                    let row = next_row(Some(index));
                     index.append(row);
                     Appended { is_new: false, was_live, row }
                 }
@@ -303,7 +306,8 @@ impl Node {
     fn split_child(&mut self, at: usize) {
         let children = self.children();
         let left = &mut children[at];
-        let (middle, len) = (left.keys.len() / 2, left.keys.len());
+        let middle = left.keys.len() / 2;
+        let len = left.keys.len();
         let mut separator = left.keys.get(middle).to_vec();
         let right = match &mut left.items {
             Items::Leaf(indexes) => {

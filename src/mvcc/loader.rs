@@ -78,11 +78,13 @@ mod tests {
 
     #[test]
     fn batches_keep_each_keys_rows_in_order() {
-        let (mut rng, mut loader) = (Rng::new(1), Loader::default());
+        let mut rng = Rng::new(1);
+        let mut loader = Loader::default();
         let mut model = BTreeMap::<_, Vec<_>>::new();
         for main in 1..30_000 {
             let keys = if rng.one_in(4) { 10 } else { 4 * MIN_BATCHED_KEYS };
-            let (key, revision) = (format!("/key/{}", rng.below(keys)).into_bytes(), Revision::first_of(main));
+            let key = format!("/key/{}", rng.below(keys)).into_bytes();
+            let revision = Revision::first_of(main);
             loader.add(&key, KeyMetadata { revision, create_revision: 1, version: 1 });
             model.entry(key).or_default().push(revision);
         }

@@ -185,7 +185,9 @@ impl Store {
             Ok(selection) => selection,
             Err(error) => return Ok(Err(error)),
         };
-        let (revision, backend, pin) = (state.current, state.backend.clone(), selection.pin(self));
+        let revision = state.current;
+        let backend = state.backend.clone();
+        let pin = selection.pin(self);
         drop(state);
         let mut meter = ResponseMeter::new(&self.budget);
         selection.filter_and_sort(&mut RowSource { backend: &backend, reader: &mut None }, &mut meter)?;
@@ -243,7 +245,9 @@ impl Selection {
     /// rows from a slow disk, so the caller should release the lock first if it can.
     fn filter_and_sort(&mut self, source: &mut RowSource<'_>, meter: &mut ResponseMeter<'_>) -> Result<(), Fault> {
         let Some(sorter) = self.sorter.take() else { return Ok(()) };
-        let (mut best, mut passed, mut sort_bytes) = (BTreeMap::new(), 0, 0);
+        let mut best = BTreeMap::new();
+        let mut passed = 0;
+        let mut sort_bytes = 0;
         for (nth, selected) in (1..).zip(std::mem::take(&mut self.rest)) {
             let rank = match &selected {
                 SelectedRow::InMemory(row) => sorter.rank(row, nth),
@@ -407,7 +411,8 @@ pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) 
     let needed = limit.filter(|_| truncate_first).map_or(usize::MAX, |limit| limit.saturating_add(1));
     let descend = order == SortOrder::Descend;
     let by_creation = filter.is_by_creation() || matches!(target, SortTarget::Create | SortTarget::Version);
-    let (mut index_filter, mut index_needed) = (filter, needed);
+    let mut index_filter = filter;
+    let mut index_needed = needed;
     if target == SortTarget::Value || by_creation && found().any(|found| found.described().is_none()) {
         selection.sorter = Some(RowSorter { filter, target, descend, needed, limit: limit.unwrap_or(usize::MAX) });
         if !filter.is_unset() {

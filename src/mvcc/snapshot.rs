@@ -121,7 +121,8 @@ impl StoreSnapshot {
             };
             let state = lock_state(&self.store, self.snapshots_installed)?;
             let next = if state.recent.covers(from) {
-                let (mut bytes, mut next) = (0, None);
+                let mut bytes = 0;
+                let mut next = None;
                 for (revision, row) in state.recent.from(from) {
                     if bytes >= max_bytes || revision.main > self.at {
                         next = Some(revision);
@@ -132,7 +133,8 @@ impl StoreSnapshot {
                 }
                 next
             } else {
-                let (backend, boundary) = (state.backend.clone(), state.recent.first());
+                let backend = state.backend.clone();
+                let boundary = state.recent.first();
                 // Release the lock before opening a reader. Defragmentation waits for open readers
                 // and blocks new ones, so holding the lock would stall the whole store.
                 drop(state);

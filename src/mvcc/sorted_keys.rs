@@ -125,7 +125,9 @@ impl SortedKeys {
         } else if !key.starts_with(self.prefix()) {
             *self = self.copy_with_prefix(0..self.len(), shared_len(self.prefix(), key));
         }
-        let (suffix, start, old_len) = (&key[self.prefix_len..], self.start(at), self.bytes.len());
+        let suffix = &key[self.prefix_len..];
+        let start = self.start(at);
+        let old_len = self.bytes.len();
         let end = start + suffix.len();
         reserve(&mut self.bytes, suffix.len());
         self.bytes.extend_from_slice(suffix);
@@ -144,7 +146,8 @@ impl SortedKeys {
 
     /// Removes the key at position `at`.
     pub fn remove(&mut self, at: usize) {
-        let (start, end) = (self.start(at), self.slots.remove(at).end as usize);
+        let start = self.start(at);
+        let end = self.slots.remove(at).end as usize;
         self.bytes.drain(start..end);
         let removed = offset(end - start);
         self.slots[at..].iter_mut().for_each(|slot| slot.end -= removed);

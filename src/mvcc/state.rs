@@ -165,7 +165,9 @@ impl State {
 
     /// Writes `key` at `revision`.
     pub fn put(&mut self, revision: Revision, key: &[u8], value: &[u8], lease: i64) -> Change {
-        let (mut prev, mut create_revision, mut version) = (None, revision.main, 1);
+        let mut prev = None;
+        let mut create_revision = revision.main;
+        let mut version = 1;
         self.index.append(key, &mut |index| {
             // A put after a delete in the same transaction starts a new generation and has no prev_kv.
             if let Some(index) = index
@@ -221,8 +223,10 @@ impl State {
     /// [`State::add_garbage`].
     pub fn prune(&mut self, limit: usize) -> bool {
         let Pruning::From(from) = &self.pruning else { return true };
-        let (mut dropped, mut empty) = (Vec::new(), Vec::new());
-        let (mut visited, mut next) = (0, Pruning::Walked);
+        let mut dropped = Vec::new();
+        let mut empty = Vec::new();
+        let mut visited = 0;
+        let mut next = Pruning::Walked;
         self.index.visit_from(from, &mut |key, index| {
             if visited == limit || dropped.len() >= limit {
                 next = Pruning::From(key.to_vec().into());

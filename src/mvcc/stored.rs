@@ -67,7 +67,8 @@ impl StoredRows {
     /// # Errors
     /// A fault if the checkpoint cannot be read.
     pub fn read(reader: Reader, from: Revision, end: Option<Revision>, max_bytes: usize) -> Result<StoredRows, Fault> {
-        let (mut read, mut bytes) = (StoredRows { rows: Vec::new(), next: None }, 0);
+        let mut read = StoredRows { rows: Vec::new(), next: None };
+        let mut bytes = 0;
         reader.scan(Table::Row, &from.to_key(), |key, row| {
             let (revision, _) = validate_row(key, row)?;
             if end.is_some_and(|end| revision >= end) {

@@ -60,7 +60,8 @@ fn write_put(store: &Store, key: &str, value: &str) {
 }
 
 fn write_delete(store: &Store, key: &str, range_end: &str) {
-    let (key, range_end) = (key.as_bytes().to_vec().into(), range_end.as_bytes().to_vec().into());
+    let key = key.as_bytes().to_vec().into();
+    let range_end = range_end.as_bytes().to_vec().into();
     store.batch().delete_range(&DeleteRangeRequest { key, range_end, prev_kv: false }).unwrap().unwrap();
 }
 
@@ -112,7 +113,8 @@ fn run_range(store: &Store, request: &RangeRequest) -> Result<RangeResponse, Err
 
 /// The main revisions of all events starting at `from`, and the `next` of the last page.
 fn page_revisions(store: &Store, from: i64) -> (Vec<i64>, i64) {
-    let (mut revisions, mut next) = (Vec::new(), from);
+    let mut revisions = Vec::new();
+    let mut next = from;
     loop {
         let page = store.page(next, usize::MAX, &|_| true).map_err(|e| format!("{e:?}")).unwrap();
         revisions.extend(page.events.iter().map(|event| event.revision.main));

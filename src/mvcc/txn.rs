@@ -41,7 +41,8 @@ fn is_within_key_limit(state: &State, ranges: &[KeyRange<'_>]) -> bool {
 
 /// The multi-key ranges in a transaction's compares and branches, including nested transactions.
 fn ranges(request: &TxnRequest) -> Vec<KeyRange<'_>> {
-    let (mut ranges, mut left) = (Vec::new(), vec![request]);
+    let mut ranges = Vec::new();
+    let mut left = vec![request];
     while let Some(txn) = left.pop() {
         let from_compares = txn.compare.iter().map(|compare| (&compare.key, &compare.range_end));
         let from_ops = txn.success.iter().chain(&txn.failure).filter_map(|op| match op.request.as_ref()? {
@@ -109,7 +110,8 @@ enum CompareOutcome {
 /// missing key.
 fn compare_in_memory(state: &State, compare: &Compare) -> CompareOutcome {
     let range = KeyRange::new(&compare.key, &compare.range_end);
-    let (mut any, mut unread) = (false, Vec::new());
+    let mut any = false;
+    let mut unread = Vec::new();
     for (_, index) in state.keys(&range) {
         let Some(live) = index.live() else { continue };
         any = true;
@@ -277,8 +279,10 @@ impl Store {
             return Ok(Err(error));
         }
         let state = self.state();
-        let (revision, backend) = (state.current, state.backend.clone());
-        let (mut succeeded, mut unread) = (true, Vec::new());
+        let revision = state.current;
+        let backend = state.backend.clone();
+        let mut succeeded = true;
+        let mut unread = Vec::new();
         for compare in &request.compare {
             match compare_in_memory(&state, compare) {
                 CompareOutcome::Known(true) => {}
@@ -311,7 +315,8 @@ impl Store {
         if selections.len() > 1 {
             metrics::MVCC_TXNS.inc();
         }
-        let (mut responses, mut meter) = (Vec::with_capacity(selections.len()), ResponseMeter::new(&self.budget));
+        let mut responses = Vec::with_capacity(selections.len());
+        let mut meter = ResponseMeter::new(&self.budget);
         for (_pin, selection) in selections {
             let response = selection.into_response(revision, &mut source, &mut meter)?;
             if let Err(error) = meter.check_fits() {

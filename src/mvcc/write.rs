@@ -215,7 +215,8 @@ impl Batch<'_> {
     fn transaction<R>(&mut self, run: impl FnOnce(&mut Transaction<'_>) -> StoreResult<R>) -> StoreResult<WriteResult<R>> {
         let source = RowSource { backend: &self.backend, reader: &mut self.reader };
         let start_revision = self.state.current;
-        let (is_heard, meter) = (self.is_heard, ResponseMeter::new(&self.store.budget));
+        let is_heard = self.is_heard;
+        let meter = ResponseMeter::new(&self.store.budget);
         let mut transaction = Transaction {
             store: self.store,
             state: &mut self.state,
@@ -234,8 +235,9 @@ impl Batch<'_> {
             metrics::MVCC_TXNS.inc();
         }
         let has_written = transaction.revision() > start_revision;
-        let (changes, check_fits, held) =
-            (transaction.changes, transaction.meter.check_fits(), transaction.meter.into_reservation());
+        let changes = transaction.changes;
+        let check_fits = transaction.meter.check_fits();
+        let held = transaction.meter.into_reservation();
         match response {
             Ok(response) => {
                 let response = check_fits.map(|()| response);

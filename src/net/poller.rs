@@ -121,7 +121,8 @@ impl Poller {
         }
         self.waker.asleep.store(false, Ordering::SeqCst);
         for event in events {
-            let (flags, index) = (event.flags, event.data.u64());
+            let flags = event.flags;
+            let index = event.data.u64();
             // The index may have been reused by a new socket, which then sees one spurious wakeup.
             let socket = usize::try_from(index).ok().and_then(|index| self.sockets().get(index).cloned());
             if let Some(socket) = socket {
@@ -169,8 +170,10 @@ struct Readiness {
 
 impl Default for Readiness {
     fn default() -> Readiness {
-        let (readable, writable) = (AtomicBool::new(true), AtomicBool::new(true));
-        let (reader, writer) = (AtomicWaker::new(), AtomicWaker::new());
+        let readable = AtomicBool::new(true);
+        let writable = AtomicBool::new(true);
+        let reader = AtomicWaker::new();
+        let writer = AtomicWaker::new();
         Readiness { readable, writable, is_closed: AtomicBool::new(false), reader, writer }
     }
 }
@@ -279,7 +282,8 @@ mod tests {
 
     /// An executor on a thread of its own.
     fn executor() -> Arc<Executor<'static>> {
-        let (executor, poller) = (Arc::new(Executor::new()), Poller::new().unwrap());
+        let executor = Arc::new(Executor::new());
+        let poller = Poller::new().unwrap();
         let run = executor.clone();
         thread::spawn(move || poller.run(&run));
         executor

@@ -95,7 +95,8 @@ impl Writes {
 }
 
 pub fn pipe() -> (Pipe, Pipe) {
-    let (a, b) = (Arc::<Mutex<Direction>>::default(), Arc::<Mutex<Direction>>::default());
+    let a = Arc::<Mutex<Direction>>::default();
+    let b = Arc::<Mutex<Direction>>::default();
     (Pipe { read: a.clone(), write: b.clone() }, Pipe { read: b, write: a })
 }
 

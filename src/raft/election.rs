@@ -252,7 +252,9 @@ impl Core {
     }
 
     pub(super) fn request_prevote(&mut self, voter: MemberId) {
-        let (term, last, commit) = (Term(self.term.0 + 1), self.log.last(), self.log.safe_commit_id());
+        let term = Term(self.term.0 + 1);
+        let last = self.log.last();
+        let commit = self.log.safe_commit_id();
         self.send_then_in(term, voter, Body::PreVote { last, commit });
     }
 
@@ -269,7 +271,8 @@ impl Core {
         if won {
             return self.become_leader();
         }
-        let (last, commit) = (self.log.last(), self.log.safe_commit_id());
+        let last = self.log.last();
+        let commit = self.log.safe_commit_id();
         for voter in self.other_voters() {
             self.send_then(voter, Body::Vote { last, forced, commit });
         }

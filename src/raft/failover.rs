@@ -62,7 +62,8 @@ impl Core {
         } else if self.is_split(&silent) {
             self.pre_campaign();
         } else if self.term_is_durable() {
-            let (last, commit) = (self.log.last(), self.log.safe_commit_id());
+            let last = self.log.last();
+            let commit = self.log.safe_commit_id();
             silent.into_iter().for_each(|voter| self.send_then(voter, Body::Vote { last, forced: false, commit }));
         }
     }

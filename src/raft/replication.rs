@@ -88,7 +88,8 @@ impl Core {
     }
 
     pub(super) fn handle_append_response(&mut self, from: MemberId, matched: Index) {
-        let (base, last) = (self.log.base().index, self.log.last().index);
+        let base = self.log.base().index;
+        let last = self.log.last().index;
         let Some(progress) = self.progress_of(from) else { return };
         if matched > last {
             return;

@@ -153,7 +153,8 @@ impl Intake {
         let ticket = state.tickets;
         state.waiting.insert(ticket, (bytes, None));
         self.queue.admit(&mut state);
-        let (is_waiting, seen) = (state.waiting.contains_key(&ticket), state.arrivals);
+        let is_waiting = state.waiting.contains_key(&ticket);
+        let seen = state.arrivals;
         drop(state);
         let progress = Progress { seen, ..Progress::default() };
         let mut admission =

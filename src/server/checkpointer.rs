@@ -122,7 +122,8 @@ fn write_checkpoint(shared: &Shared, batch: Box<CheckpointBatch>) -> Result<Opti
     match written {
         Ok(()) => {
             shared.state.store.on_checkpoint_durable(&batch.rows);
-            let (applied, took) = (batch.position.applied, shared.host.clock.now().saturating_sub(started));
+            let applied = batch.position.applied;
+            let took = shared.host.clock.now().saturating_sub(started);
             log::debug!(applied:% = applied, took:? = took; "checkpoint written");
             let blocked = batch.rows.leaves_garbage() && !batch.rows.removes_rows();
             Ok(Some(Outcome::Written { applied, took, blocked }))

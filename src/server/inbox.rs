@@ -203,7 +203,8 @@ mod tests {
             Message { from: MemberId(1), to: MemberId(2), term: Term(1), body }
         };
         for (bytes, most) in [(0, MAX_MESSAGES), (1 << 20, BudgetKind::PeerMessages.bytes(None) >> 20)] {
-            let (inbox, mut queues) = (Inbox::new(None), Queues::default());
+            let inbox = Inbox::new(None);
+            let mut queues = Queues::default();
             for _ in 0..2 {
                 (0..=most).for_each(|_| inbox.receive(append(bytes)));
                 inbox.take(Duration::ZERO, &mut queues);

@@ -72,7 +72,8 @@ impl PeerIo for PeerLinks {
     }
 
     fn request(&mut self, to: MemberId, number: u64, body: Bytes) {
-        let (own, response) = (self.own.clone(), self.links.request(to, body));
+        let own = self.own.clone();
+        let response = self.links.request(to, body);
         let report = async move {
             own.on_peer_response(
                 number,
@@ -86,7 +87,8 @@ impl PeerIo for PeerLinks {
     }
 
     fn send_snapshot(&mut self, message: Message, snapshot: Box<SnapshotReader>) {
-        let (own, to) = (self.own.clone(), message.to);
+        let own = self.own.clone();
+        let to = message.to;
         let sent = self.links.send_snapshot(message, snapshot);
         let report = async move {
             let sent = sent.await;

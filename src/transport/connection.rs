@@ -203,7 +203,8 @@ struct Liveness {
 /// than elapsed time: after this process was paused, the peer's keepalives may still be waiting in
 /// the socket.
 async fn keepalive_loop(outbox: &Outbox, params: Params<'_>, liveness: &Liveness) -> Result<CloseReason, CloseReason> {
-    let (mut silent, mut before) = (0, 0);
+    let mut silent = 0;
+    let mut before = 0;
     while silent < MAX_MISSED {
         if let Some(keepalive) = params.keepalive {
             outbox.push(Outbound::Keepalive(keepalive, nanos(params.timers.now())));

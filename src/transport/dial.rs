@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn black_holed_address_leaves_time_for_the_next() {
-        let (hole, listening) = (Blackhole::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let hole = Blackhole::new();
+        let listening = TcpListener::bind("127.0.0.1:0").unwrap();
         let listening = listening.local_addr().unwrap();
         let stream = smol::block_on(connect(&[hole.addr, listening], CONNECT_TIMEOUT)).unwrap();
         assert_eq!(stream.peer_addr().unwrap(), listening);
@@ -149,7 +150,8 @@ mod tests {
 
     #[test]
     fn last_known_address_is_dialed_when_the_lookup_fails() {
-        let (mock, listener) = (MockResolver::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let mock = MockResolver::new();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let listening = listener.local_addr().unwrap();
         let dial = |result| {
             mock.set(Source::Dns, "pi2", result);

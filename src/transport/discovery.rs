@@ -52,7 +52,9 @@ pub async fn query_cluster<'a>(
         async move { result.await.map_err(|failure| DiscoveryFailure { why: format!("{url}: {}", failure.why), ..failure }) }
     };
     let mut results: FuturesUnordered<_> = urls.iter().map(query).collect();
-    let (mut responses, mut failures, mut summary) = (Vec::new(), Vec::new(), DiscoveryFailure::default());
+    let mut responses = Vec::new();
+    let mut failures = Vec::new();
+    let mut summary = DiscoveryFailure::default();
     while let Some(response) = results.next().await {
         match response {
             Ok(response) => {

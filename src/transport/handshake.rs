@@ -134,7 +134,8 @@ impl Refusal {
     /// Decodes a refusal.
     pub fn read(body: Bytes) -> Result<Refusal, &'static str> {
         let mut fields = Fields(body);
-        let (code, number) = (fields.byte()?, fields.number()?);
+        let code = fields.byte()?;
+        let number = fields.number()?;
         Ok(match code {
             1 => Refusal::OtherVersion(number as u16),
             2 if number == 0 => Refusal::Abandoned,

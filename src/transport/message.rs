@@ -134,7 +134,8 @@ fn read_body(fields: &mut Fields) -> Result<Body, &'static str> {
         VOTE => Body::Vote { last: fields.id()?, forced: fields.flag()?, commit: fields.id()? },
         VOTE_RESPONSE => Body::VoteResponse { granted: fields.flag()?, commit: fields.id()? },
         APPEND => {
-            let (prev, commit) = (fields.id()?, Index(fields.number()?));
+            let prev = fields.id()?;
+            let commit = Index(fields.number()?);
             Body::Append { prev, entries: read_entries(fields, prev.index)?, commit }
         }
         APPENDED => Body::Appended { matched: Index(fields.number()?) },
@@ -238,7 +239,8 @@ mod tests {
 
     fn all() -> Vec<Message> {
         let id = |term, index| LogId { term: Term(term), index: Index(index) };
-        let (last, commit) = (id(7, 1 << 40), id(6, 99));
+        let last = id(7, 1 << 40);
+        let commit = id(6, 99);
         let entry = |index, kind, data: &'static [u8]| Entry { id: id(3, index), kind, data: Bytes::from_static(data) };
         let entries = vec![entry(100, EntryKind::Normal, b""), entry(101, EntryKind::ConfChange, b"change")];
         let conf = ConfState { voters: vec![MemberId(1), MemberId(2)], learners: vec![MemberId(3)] };

@@ -129,7 +129,8 @@ struct World {
 
 impl World {
     fn context(&self) -> TransportContext {
-        let (timers, dial) = (Arc::new(self.timers.clone()), self.network.clone());
+        let timers = Arc::new(self.timers.clone());
+        let dial = self.network.clone();
         TransportContext { executor: self.executor.clone(), timers, dial, frame_limit: 1 << 20, is_new: Arc::default() }
     }
 
@@ -228,7 +229,9 @@ fn heartbeat_is_not_blocked_by_entries() {
     world.settle();
     let mut bytes = [0; 4096];
     let count = smol::block_on(poll_once(urgent.unwrap().read(&mut bytes))).expect("it is there").unwrap();
-    let (mut rest, mut decoder, mut seen) = (&bytes[..count], frame::Decoder::new(1000), Vec::new());
+    let mut rest = &bytes[..count];
+    let mut decoder = frame::Decoder::new(1000);
+    let mut seen = Vec::new();
     while let Some(frame) = decoder.next(&mut rest).unwrap() {
         seen.push(frame);
     }
@@ -465,7 +468,8 @@ fn discovery_stops_at_a_sufficient_response() {
 fn slow_discovery_peer_may_know_the_cluster() {
     let world = World::default();
     let (_, _) = world.member(1, Recorder { silent: true, ..Recorder::default() });
-    let (context, urls) = (world.context(), ["url-1".to_owned()]);
+    let context = world.context();
+    let urls = ["url-1".to_owned()];
     let mut query = Box::pin(query_cluster(&context.dial, &*context.timers, &urls, "who?".into(), 1000, |_| true));
     let (responses, failure) = loop {
         if let Some(result) = smol::block_on(poll_once(&mut query)) {

@@ -134,7 +134,8 @@ impl Buffer {
     /// and four times that size.
     fn fit(&mut self, total: usize) {
         let wanted = total.min(self.cap) + DIRECT_ALIGN + SECTOR;
-        let (had, most) = (self.bytes.capacity(), BUFFER_KEPT.max(wanted.saturating_mul(4)));
+        let had = self.bytes.capacity();
+        let most = BUFFER_KEPT.max(wanted.saturating_mul(4));
         // Keeping the allocation avoids rewriting the padding before `start`.
         if !(wanted..=most).contains(&had) {
             self.bytes.clear();

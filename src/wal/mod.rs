@@ -358,7 +358,9 @@ impl Wal {
         }
         let deferred = mode == SyncMode::Deferred && self.may_defer_sync(&payload, bytes);
         let through = !(deferred || payload.in_run.is_some() || self.options.no_fsync);
-        let (segment, begin, started) = (&self.current, self.current.end, self.host.clock.now());
+        let segment = &self.current;
+        let begin = self.current.end;
+        let started = self.host.clock.now();
         let Written { crc, durable } = write_frame(&mut self.buffer, segment, through, &payload)?;
         let took = self.host.clock.now().saturating_sub(started);
         metrics::WAL_WRITE.observe(took);

@@ -465,7 +465,8 @@ impl Log {
         let Segment { header, path, file, end, chain } = segment;
         let mut window =
             if self.gap.is_some() { Window::skipping_unreadable(&**file, header) } else { Window::new(&**file, header) };
-        let (mut last_run, mut pad_after) = (None, None);
+        let mut last_run = None;
+        let mut pad_after = None;
         loop {
             let next = window.following(*end, *chain).map_err(|error| Fault::unreadable(path, &error))?;
             let Some((offset, Frame { header: frame, crc, payload, end: frame_end, .. })) = next else {
@@ -484,7 +485,8 @@ impl Log {
                 None => run = (offset, *chain),
             }
             self.clean = false;
-            let (term, mut has_conf_change) = (self.hard_state.term, false);
+            let term = self.hard_state.term;
+            let mut has_conf_change = false;
             for record in records {
                 has_conf_change |= matches!(record, Ok(Record::Entry { kind: EntryKind::ConfChange, .. }));
                 record.and_then(|record| self.add(record)).map_err(corrupt)?;

@@ -48,7 +48,8 @@ impl Tail {
         for offset in [*end, segment.next_run()] {
             tail.torn |= window.header(offset).map_err(io)?.is_some();
         }
-        let (mut at, mut damaged_run) = (*end, None);
+        let mut at = *end;
+        let mut damaged_run = None;
         while let Some((offset, frame)) = window.next_from(at).map_err(io)? {
             let continues_damaged_run = is_suspect
                 && header.page_bytes == 0

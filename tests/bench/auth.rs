@@ -75,6 +75,7 @@ fn measure_once(side: Side, workload: &Workload, spec: LoadSpec, with_auth: bool
     let cpu_before = Usage::of(server.pid()).cpu;
     let outcome = session.run().expect("run the load");
     assert!(outcome.failed.is_empty(), "{workload:?}: {:?}", outcome.failed);
-    let (cpu, total) = (Usage::of(server.pid()).cpu - cpu_before, spec.total as f64);
+    let cpu = Usage::of(server.pid()).cpu - cpu_before;
+    let total = spec.total as f64;
     Run { per_second: total / outcome.took.as_secs_f64(), cpu_us: cpu.as_secs_f64() * 1e6 / total }
 }

@@ -55,12 +55,15 @@ pub fn with_peak_memory<T>(server: &Server, work: impl FnOnce() -> T) -> (T, u64
 /// Returns the save time in seconds, the extra anonymous memory during the save in MB, the file
 /// size in MB, and the restore time in seconds.
 fn save_and_restore(server: &Server, side: Side) -> [f64; 4] {
-    let (before, started) = (Memory::of(server).anonymous, Instant::now());
+    let before = Memory::of(server).anonymous;
+    let started = Instant::now();
     let ((snapshot, save), peak) = with_peak_memory(server, || (Snapshot::of(server), started.elapsed()));
     let tool = if side == Side::Etcd { oracle("etcdutl") } else { under_test() };
-    let (target, started) = (Server::builder().prepare(), Instant::now());
+    let target = Server::builder().prepare();
+    let started = Instant::now();
     snapshot.restore_with(&tool, &target, &[]).success();
-    let (restore, file) = (started.elapsed(), std::fs::metadata(&snapshot.path).unwrap().len());
+    let restore = started.elapsed();
+    let file = std::fs::metadata(&snapshot.path).unwrap().len();
     [save.as_secs_f64(), peak.saturating_sub(before) as f64 / 1e6, file as f64 / 1e6, restore.as_secs_f64()]
 }
 

@@ -81,7 +81,8 @@ fn write_pauses(side: Side, rounds: usize, fault: fn(&mut Cluster, Id)) -> Vec<[
     let round = |_| {
         // Let the members reconnect after the previous round.
         std::thread::sleep(Duration::from_secs(1));
-        let (leader, follower) = (cluster.leader(), cluster.follower());
+        let leader = cluster.leader();
+        let follower = cluster.follower();
         let clients = CLIENT_TIMEOUTS.map(|timeout| cluster.server(follower).client().with_timeout(timeout));
         // The fault follows a write, which is the worst moment: the followers have just had contact.
         put_until_acknowledged(&clients[1]);
@@ -130,7 +131,8 @@ fn slow_election(side: Side) -> f64 {
 fn elections_under_stress(side: Side, length: Duration) -> (f64, f64) {
     let mut cluster = start(side, || Address { disk: Some(VOLUME_BYTES), ..Address::free() });
     let term = |cluster: &Cluster| cluster.status(cluster.leader()).expect("the leader responds").raft_term;
-    let (first_term, stop) = (term(&cluster), AtomicBool::new(false));
+    let first_term = term(&cluster);
+    let stop = AtomicBool::new(false);
     let client = cluster.server(cluster.follower()).client().with_timeout(CLIENT_TIMEOUTS[1]);
     cluster.set_all_links(LinkConditions { jitter: JITTER, ..LinkConditions::HEALTHY });
     assert!(cluster.stall_disk(0, STALL), "stability needs root and loop devices");

@@ -38,9 +38,12 @@ fn fill(client: &Client, keys: std::ops::Range<usize>) {
 
 /// Runs `tool` to create the data directory of a new server, which is returned.
 fn measure(tool: &Path, args: &[&str]) -> (Cost, Server) {
-    let (mut seconds, mut heap, mut server) = (Vec::new(), 0, None);
+    let mut seconds = Vec::new();
+    let mut heap = 0;
+    let mut server = None;
     for _ in 0..ROUNDS {
-        let (target, started) = (server.insert(Server::builder().prepare()), Instant::now());
+        let target = server.insert(Server::builder().prepare());
+        let started = Instant::now();
         let mut command = Command::new(tool);
         let mut child =
             command.args(args).args(target.restore_flags()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -80,7 +83,9 @@ pub fn run() -> Missed {
     report.note("The etcd column is `etcdutl snapshot restore` of etcd's db file, which copies it without converting.");
     report.note(&format!("The memory target is {MAX_EXTRA_HEAP_MB} MB above the key index of a server on the result."));
     let small = env_number("MEGABYTES").unwrap_or(50);
-    let (mut etcd, mut kine, mut keys) = (Server::builder().binary(oracle("etcd")).start(), Kine::start(), 0);
+    let mut etcd = Server::builder().binary(oracle("etcd")).start();
+    let mut kine = Kine::start();
+    let mut keys = 0;
     let seconds = [small, small * SCALE].map(|megabytes| {
         if keys > 0 {
             etcd.restart();

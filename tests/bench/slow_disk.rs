@@ -60,7 +60,8 @@ impl Instance {
         self.slow.set_flush_time(flush.unwrap_or_default());
         let stop = AtomicBool::new(false);
         let latencies = std::thread::scope(|scope| {
-            let (server, stop) = (&self.server, &stop);
+            let server = &self.server;
+            let stop = &stop;
             let writers = flush.map(|flush| scope.spawn(move || put_until(server, flush, stop)));
             let latencies = probe(server, length);
             stop.store(true, Ordering::Relaxed);
@@ -74,7 +75,8 @@ impl Instance {
 
 /// Puts continuously until `stop` is set. Returns puts per second.
 fn put_until(server: &Server, flush: Duration, stop: &AtomicBool) -> f64 {
-    let (started, mut puts) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut puts = 0;
     // Batches of about one second, so that `stop` is checked regularly.
     let total = (WRITERS as u128 * 1_000 / flush.as_millis().max(1)).max(2 * WRITERS as u128) as u64;
     while !stop.load(Ordering::Relaxed) {
@@ -130,7 +132,8 @@ fn probe(server: &Server, length: Duration) -> Latencies {
 
 /// Calls `once` sequentially, twenty times per second, and collects the durations that it returns.
 fn repeated(length: Duration, once: impl Fn() -> Duration) -> Histogram {
-    let (started, mut times) = (Instant::now(), Histogram::default());
+    let started = Instant::now();
+    let mut times = Histogram::default();
     for n in 0.. {
         let next = started + Duration::from_millis(50) * n;
         if next >= started + length {
@@ -181,7 +184,8 @@ fn add_rows(report: &mut Report, when: &str, latencies: &Pair<Latencies>) {
 /// Runs the `slow-disk` benchmark.
 pub fn run() -> Missed {
     let length = Duration::from_secs_f64(env_number("LENGTH").unwrap_or(20.0));
-    let (ours, etcd) = (Instance::start(under_test()), Instance::start(oracle("etcd")));
+    let ours = Instance::start(under_test());
+    let etcd = Instance::start(oracle("etcd"));
     let mut report = Report::new("slow-disk", "ext4 on loop devices whose flushes are delayed, noatime, data=ordered");
     report.note(&format!("{} s per server and flush time, one server after the other", length.as_secs_f64()));
     let measure = |flush: Option<Duration>| Pair { ours: ours.measure(flush, length), etcd: etcd.measure(flush, length) };

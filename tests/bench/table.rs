@@ -129,7 +129,8 @@ impl Target {
     /// Prints the target's row, if it was measured. Returns a description if the target was missed.
     fn check(&self, samples: &Samples) -> Option<String> {
         let [ours, etcd] = Side::ALL.map(|side| samples.median(self.load, self.by, side, self.figure));
-        let (ours, etcd) = (ours?, etcd?);
+        let ours = ours?;
+        let etcd = etcd?;
         let (_, unit) = self.figure.rsplit_once('_').unwrap_or(("", self.figure));
         let unit = match unit {
             "second" => "/s",

@@ -21,7 +21,8 @@ pub fn run() -> Missed {
     }
     if wanted(table::PROCESS) {
         for side in Side::ALL {
-            let (server, figures) = (side.into(), footprint(side));
+            let server = side.into();
+            let figures = footprint(side);
             samples.add(Sample { load: table::PROCESS.to_owned(), by: Generator::Light, server, round: 0, figures });
         }
     }

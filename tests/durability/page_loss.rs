@@ -140,7 +140,8 @@ fn kill_skips_nothing_and_neither_does_a_power_cut_with_a_page_size() {
 #[test]
 fn cluster_member_catches_up_after_losing_acknowledged_entries() {
     let mut cluster = Cluster::start(3);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     (0..60).for_each(|n| drop(cluster.call_with_retry(leader, &put(format!("key{n}"), "value"))));
     let revision = cluster.wait_converged();
     cluster.kill(follower);

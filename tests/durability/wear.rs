@@ -70,7 +70,8 @@ fn system_serial_status_omits_the_writes_of_a_launcher() {
     const LAUNCHER_BYTES: u64 = 16 << 20;
     let Some(volume) = Volume::mount_with(64 << 20, "noatime") else { return };
     let dir = tempfile::tempdir().unwrap();
-    let (launcher, output) = (dir.path().join("launcher"), volume.path().join("build"));
+    let launcher = dir.path().join("launcher");
+    let output = volume.path().join("build");
     let script =
         format!("#!/bin/sh\nPATH=/usr/bin:/bin head -c {LAUNCHER_BYTES} /dev/zero >{output:?}\nexec {:?} \"$@\"\n", under_test());
     fs::write(&launcher, script).unwrap();
@@ -88,7 +89,8 @@ fn system_serial_status_counts_the_device_and_advises_lazytime() {
         let server = Server::builder().data_dir(volume.path().join("data")).start();
         assert_eq!(http::get(&server, "/status").body.contains("with the lazytime option"), is_advised, "{options}");
         let counted = || status(&server)["device"]["writtenBytes"].as_u64().unwrap();
-        let (device_before, before) = (volume.written(), counted());
+        let device_before = volume.written();
+        let before = counted();
         fs::write(volume.path().join("another program's file"), vec![1; 1 << 20]).unwrap();
         volume.written_and_synced();
         let more = counted() - before;

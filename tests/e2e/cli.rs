@@ -196,7 +196,8 @@ fn config_errors_match_etcd() {
         (&[&client, "--advertise-client-urls=https://a:1"], &[]),
     ];
     for (args, env) in cases {
-        let (ours, theirs) = (run(&etcd, dir.path(), args, env), run(&oracle, dir.path(), args, env));
+        let ours = run(&etcd, dir.path(), args, env);
+        let theirs = run(&oracle, dir.path(), args, env);
         assert_eq!(startup_error(&ours), startup_error(&theirs), "{args:?} {env:?}");
     }
 }

@@ -25,7 +25,8 @@ fn run(server: &Server, args: &[&str]) -> String {
 
 #[test]
 fn mirror_copies_keys_and_follows_changes() {
-    let (source, destination) = (Server::start(), Server::start());
+    let source = Server::start();
+    let destination = Server::start();
     let client = source.client();
     for n in 0..300 {
         client.call(&put(format!("from/{n}"), n.to_string()));
@@ -201,7 +202,8 @@ fn commands_print_help_in_one_layout() {
 #[test]
 fn check_perf_reports_and_removes_its_keys() {
     let server = Server::start();
-    let (client, etcdctl) = (server.client(), Etcdctl::new(Version::Own, &server));
+    let client = server.client();
+    let etcdctl = Etcdctl::new(Version::Own, &server);
     client.call(&put("kept", "1"));
     etcdctl.run(&["check", "perf", "--prefix=ke"]).failure(3, "prefix \"ke\" has keys");
 

@@ -46,7 +46,8 @@ impl Runner for LeaseRunner {
         let number = |at: usize| words[at].parse::<i64>().expect("a number");
         let id = |at| LeaseId(number(at));
         let limit = || words.get(1).map_or(usize::MAX, |_| number(1) as usize);
-        let (lessor, now) = (&mut self.lessor, self.now);
+        let lessor = &mut self.lessor;
+        let now = self.now;
         let output = |outcome: String| vec![format!("{command}: {outcome}")];
         match words[0] {
             "at" => self.now = Duration::from_secs_f64(words[1].parse().expect("seconds")),

@@ -75,7 +75,8 @@ impl Checker {
             let now = (before, digest_of(&entry.data));
             let first = *self.entries.entry(entry.id).or_insert(now);
             if first != now {
-                let (id, other) = (entry.id, first.0);
+                let id = entry.id;
+                let other = first.0;
                 return Err(format!(
                     "entry {id} of member {member}, after {before}, differs from another member's, after {other}"
                 ));
@@ -95,7 +96,9 @@ impl Checker {
         write: Option<Write>,
         machine: &StateMachine,
     ) -> CheckResult {
-        let (index, data, fingerprint) = (entry.id.index.0, digest_of(&entry.data), machine.fingerprint());
+        let index = entry.id.index.0;
+        let data = digest_of(&entry.data);
+        let fingerprint = machine.fingerprint();
         if let Some(first) = self.history.get_mut(&index) {
             first.known_in = first.known_in.min(term);
             if (first.entry, first.data) != (entry.id, data) {

@@ -38,7 +38,8 @@ impl World {
         let caller = Caller { client, operation: self.next_operation, floor: self.observers.checker.floor() };
         self.next_operation += 1;
         let leaders = self.leaders();
-        let (reads, stray) = (self.rng.permille(400), self.rng.permille(200));
+        let reads = self.rng.permille(400);
+        let stray = self.rng.permille(200);
         let member = if stray && self.now < FAULTS_END { self.running() } else { leaders };
         let Some(id) = self.rng.pick(&member) else { return Ok(()) };
         if self.machines[&id].paused_until > self.now {
@@ -48,7 +49,8 @@ impl World {
         if reads {
             return self.with(id, |member, _| member.read(caller));
         }
-        let (write, padding) = (Write { operation: caller.operation, key: self.rng.below(KEYS) }, self.rng.below(200));
+        let write = Write { operation: caller.operation, key: self.rng.below(KEYS) };
+        let padding = self.rng.below(200);
         let mut refused = false;
         self.with(id, |member, _| {
             refused = member.write(write, padding, caller).is_err();

@@ -57,7 +57,8 @@ impl World {
         let other = self.rng.pick(&machines).expect("there are machines");
         let changes = self.rng.below(8);
         let duration = self.rng.between(ELECTION / 2, 4 * ELECTION);
-        let (now, runs) = (self.now, self.machines[&id].running.is_some());
+        let now = self.now;
+        let runs = self.machines[&id].running.is_some();
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         let what = match kind {
             0 => {

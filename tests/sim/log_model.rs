@@ -50,7 +50,8 @@ impl LogModel {
 
     /// Whether this log, recovered at startup, contains all of `durable`.
     pub fn has_all_of(&self, durable: &LogModel) -> bool {
-        let (ours, theirs) = (self.hard_state, durable.hard_state);
+        let ours = self.hard_state;
+        let theirs = durable.hard_state;
         let voted = (ours.term, ours.vote) == (theirs.term, theirs.vote) || theirs.term == bramble::raft::Term(0);
         voted && ours.commit >= theirs.commit && durable.ids.iter().all(|&id| self.holds(id))
     }

@@ -168,7 +168,8 @@ fn same_seed_replays_the_same_run() {
             (result, sum, trace)
         };
         for seed in [1, 2, 3] {
-            let (one, other) = (trace(seed), trace(seed));
+            let one = trace(seed);
+            let other = trace(seed);
             let differs = one.2.iter().zip(&other.2).find(|(one, other)| one != other);
             assert!(one == other, "seed {seed} is not deterministic: {differs:#?}");
         }
@@ -192,7 +193,8 @@ fn soak_servers() {
 }
 
 fn soak<P: Simulation>(required: &[&str]) {
-    let (first, seeds) = (env_number("SEED", 1), env_number("SEEDS", 1000));
+    let first = env_number("SEED", 1);
+    let seeds = env_number("SEEDS", 1000);
     let coverage = check_seeds::<P>(first, seeds);
     println!("{coverage}{seeds} runs from seed {first} passed");
     let missing = coverage.missing(required);

@@ -141,7 +141,8 @@ impl Storage {
 
     /// Replaces the checkpoint atomically.
     pub fn put(&self, checkpoint: &Checkpoint) -> Result<(), WriteError> {
-        let (new, target) = (Path::new("/m/new"), Path::new("/m/checkpoint"));
+        let new = Path::new("/m/new");
+        let target = Path::new("/m/checkpoint");
         if let Ok(names) = self.disk.list(Path::new("/m"))
             && names.iter().any(|name| name == "new")
         {

@@ -231,7 +231,8 @@ impl World {
         let waits = machine.running.as_ref().is_some_and(Member::wants_disk);
         if waits && !machine.disk_is_busy {
             machine.disk_is_busy = true;
-            let (incarnation, slow) = (machine.incarnation, machine.slow);
+            let incarnation = machine.incarnation;
+            let slow = machine.slow;
             let delay = self.rng.between(1, 6) * slow;
             self.after(delay, SimEvent::Disk(id, incarnation));
         }
@@ -270,7 +271,8 @@ impl World {
     }
 
     fn deliver(&mut self, packet: Packet) -> CheckResult {
-        let (from, to) = (packet.message.from.0, packet.message.to.0);
+        let from = packet.message.from.0;
+        let to = packet.message.to.0;
         if self.cuts.contains(&(from, to)) || !self.awake(to, None, || SimEvent::Deliver(packet.clone())) {
             return Ok(());
         }
@@ -362,7 +364,8 @@ impl World {
             Err(WriteError::Fault(why)) => return Err(format!("member {id} does not start: {why}")),
         };
         machine.incarnation += 1;
-        let (sure, incarnation) = (!std::mem::take(&mut machine.mid_write), machine.incarnation);
+        let sure = !std::mem::take(&mut machine.mid_write);
+        let incarnation = machine.incarnation;
         let core_seed = digest(&[self.seed, id, incarnation]);
         machine.durable = match Member::start(id, core_seed, found, &machine.durable, sure) {
             Ok(member) => {
@@ -373,7 +376,8 @@ impl World {
             Err(why) => return Err(why),
         };
         machine.disk_is_busy = false;
-        let (tick, checkpoint) = (1 + self.rng.below(TICK), self.rng.between(TICK, ELECTION));
+        let tick = 1 + self.rng.below(TICK);
+        let checkpoint = self.rng.between(TICK, ELECTION);
         self.after(tick, SimEvent::Tick(id, incarnation));
         self.after(checkpoint, SimEvent::Checkpoint(id, incarnation));
         self.with(id, |_, _| Ok(()))
@@ -383,7 +387,8 @@ impl World {
         if !self.awake(id, Some(incarnation), || SimEvent::Checkpoint(id, incarnation)) {
             return Ok(());
         }
-        let (next, keep) = (self.rng.between(3 * TICK, ELECTION), self.rng.below(12));
+        let next = self.rng.between(3 * TICK, ELECTION);
+        let keep = self.rng.below(12);
         self.after(next, SimEvent::Checkpoint(id, incarnation));
         let machine = self.machines.get_mut(&id).expect("awake");
         let Some(member) = machine.running.as_mut().filter(|_| !machine.stalled) else { return Ok(()) };
@@ -413,7 +418,8 @@ impl World {
         let leader = leader.max_by_key(|id| self.machines[id].running.as_ref().map(|member| member.core.term()));
         let Some(leader) = leader else { return Err(format!("no leader at the end; the configuration is {conf:?}")) };
         let core = &self.machines[&leader].running.as_ref().expect("the leader is running").core;
-        let (last, applied) = (core.last(), core.applied());
+        let last = core.last();
+        let applied = core.applied();
         if applied != last.index || applied.0 != self.observers.checker.applied_to() {
             return Err(format!("leader {leader} has applied {applied} of a log that ends at {last}"));
         }

@@ -468,7 +468,8 @@ impl Inbound {
         let mut messages = Vec::new();
         let mut bytes = buffer.freeze();
         while bytes.len() >= 5 && status.is_some() {
-            let (compressed, length) = (bytes[0] == 1, u32::from_be_bytes(bytes[1..5].try_into().unwrap()) as usize);
+            let compressed = bytes[0] == 1;
+            let length = u32::from_be_bytes(bytes[1..5].try_into().unwrap()) as usize;
             bytes.advance(5);
             let message = bytes.split_to(length);
             messages.push(if compressed { gunzip(&message) } else { message });

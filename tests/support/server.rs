@@ -255,8 +255,12 @@ impl Server {
     fn kubeadm_flags(&self) -> Vec<String> {
         let certs = self.certs.as_ref().expect("kubeadm always uses TLS");
         let (cert, key) = certs.pair("server");
-        let (cert, key, ca) = (cert.display(), key.display(), certs.ca());
-        let (ca, url, peer) = (ca.display(), self.url(), format!("https://127.0.0.1:{}", self.ports.peer));
+        let cert = cert.display();
+        let key = key.display();
+        let ca = certs.ca();
+        let ca = ca.display();
+        let url = self.url();
+        let peer = format!("https://127.0.0.1:{}", self.ports.peer);
         vec![
             format!("--advertise-client-urls={url}"),
             format!("--cert-file={cert}"),

@@ -38,7 +38,8 @@ pub fn features(config: &Config) -> Vec<Feature> {
 pub async fn serve(endpoints: &HttpEndpoints, headers: &HeaderMap) -> Response<Body> {
     let _in_flight = SCRAPES_IN_FLIGHT.hold();
     let gzip = accepts_gzip(headers);
-    let (server, features) = (endpoints.server.clone(), endpoints.features.clone());
+    let server = endpoints.server.clone();
+    let features = endpoints.features.clone();
     // Collecting queries the kernel and the backend, and compression is slow on a Pi.
     let body = smol::unblock(move || {
         let text = write(&server, &features).into_bytes();

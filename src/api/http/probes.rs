@@ -237,8 +237,10 @@ pub fn families(text: &mut Text) {
     for list in List::ALL {
         for check in list.checks() {
             let outcomes = &CHECK_METRICS[list as usize][*check as usize];
-            let (passed, failed) = (outcomes.passed.get(), outcomes.failed.get());
-            let (name, kind) = (("name", check.name()), ("type", list.name()));
+            let passed = outcomes.passed.get();
+            let failed = outcomes.failed.get();
+            let name = ("name", check.name());
+            let kind = ("type", list.name());
             if passed + failed > 0 {
                 now.push(([name, kind], outcomes.passes_now.get() as f64));
             }

@@ -88,7 +88,8 @@ impl Timers for ExpiredTimers {
 }
 
 fn endpoints(fake: Fake, access: Option<Access>) -> Arc<HttpEndpoints> {
-    let (server, timers) = (Arc::new(fake), Arc::new(ExpiredTimers));
+    let server = Arc::new(fake);
+    let timers = Arc::new(ExpiredTimers);
     Arc::new(HttpEndpoints {
         server,
         timers,

@@ -35,7 +35,8 @@ pub struct RaftStatus {
 impl RaftStatus {
     /// Returns `None` if the store has failed. May block briefly.
     pub fn of(server: &Handle) -> Option<RaftStatus> {
-        let (status, header) = (server.status().ok()?, server.header(0));
+        let status = server.status().ok()?;
+        let header = server.header(0);
         let leader = status.leader.map_or(0, |leader| leader.0);
         Some(RaftStatus {
             id: format!("{:x}", header.member_id),

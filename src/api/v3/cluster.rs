@@ -42,7 +42,8 @@ pub async fn update(api: &Api, ctx: &RequestContext<'_>, request: MemberUpdateRe
 pub async fn add(api: &Api, ctx: &RequestContext<'_>, request: MemberAddRequest) -> Result<UnaryResponse, Status> {
     let caller = api.identify(ctx).await?;
     let (member, members) = api.server.member_add_as(&caller, peer_urls(&request.peer_ur_ls)?, request.is_learner).await?;
-    let (member, members) = (Some(MemberMessage::from(&member)), messages(&members));
+    let member = Some(MemberMessage::from(&member));
+    let members = messages(&members);
     Ok(encode::message(&MemberAddResponse { header: Some(api.server.header(0)), member, members }))
 }
 

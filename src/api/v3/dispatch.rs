@@ -123,7 +123,8 @@ impl Api {
         ctx: &RequestContext<'_>,
         message: Bytes,
     ) -> Result<UnaryResponse, Status> {
-        let (mut delay, mut waited) = (RETRY_DELAYS.0, Duration::ZERO);
+        let mut delay = RETRY_DELAYS.0;
+        let mut waited = Duration::ZERO;
         loop {
             match self.run_unary_handler(method, ctx, message.clone()).await {
                 // Proposals or checkpoints are backlogged, here or on the leader. The write is in no
@@ -200,14 +201,17 @@ impl Services for Api {
             (read $mode:ident, $handler:path) => {{
                 debug_assert!(method.mode() == Mode::$mode && method.permission() == Permission::Keys);
                 Box::pin(async move {
-                    let (api, ctx) = (&*self, &RequestContext::of(&call));
+                    let api = &*self;
+                    let ctx = &RequestContext::of(&call);
                     call_unary_handler!($mode, Keys, $handler, api, ctx, message)
                 })
             }};
             (write $mode:ident, $handler:path) => {{
                 debug_assert!(method.mode() == Mode::$mode && method.permission() == Permission::Keys);
                 Box::pin(async move {
-                    let (api, ctx, first) = (&*self, &RequestContext::of(&call), message.clone());
+                    let api = &*self;
+                    let ctx = &RequestContext::of(&call);
+                    let first = message.clone();
                     match call_unary_handler!($mode, Keys, $handler, api, ctx, first) {
                         Err(status) if status == OVERLOADED => {}
                         outcome => return outcome,

@@ -105,7 +105,8 @@ pub fn put(response: &PutResponse) -> UnaryResponse {
 pub fn txn(response: &TxnResponse) -> UnaryResponse {
     let [ResponseOp { response: Some(Response::ResponsePut(put)) }] = &response.responses[..] else { return message(response) };
     let (Some(header), Some(put_header), None) = (&response.header, &put.header, &put.prev_kv) else { return message(response) };
-    let (mut outer, mut inner) = (StackMessage::new(), StackMessage::new());
+    let mut outer = StackMessage::new();
+    let mut inner = StackMessage::new();
     inner.header(put_header);
     outer.header(header);
     outer.number(SUCCEEDED, u64::from(response.succeeded));

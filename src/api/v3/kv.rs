@@ -51,7 +51,8 @@ pub async fn range(api: &Api, ctx: &RequestContext<'_>, request: RangeRequest) -
     validate::range(&request)?;
     let (RangeResult { revision, count, more, rows }, reservation) = select_rows(api, ctx, &request).await?;
     // Capturing the header would take this future above 1 KiB, where glibc's allocator is slower.
-    let (server, defer_long) = (api.server.clone(), !ctx.charges_first_chunk || !ctx.response_budget.allows(usize::MAX));
+    let server = api.server.clone();
+    let defer_long = !ctx.charges_first_chunk || !ctx.response_budget.allows(usize::MAX);
     let (rows, (mut first, rest)) =
         read(&api.server, rows, move |rows| encode_first_chunk(rows, &server.header(revision), defer_long)).await?;
     if rows.is_empty() {
@@ -103,7 +104,8 @@ async fn select_local_rows(
     }
     let result = if validate::reads_rows_to_select(request) {
         let permit = acquire_permit(ctx, &api.large_reads).await;
-        let (server, request) = (api.server.clone(), request.clone());
+        let server = api.server.clone();
+        let request = request.clone();
         let read = move || {
             let _permit = permit;
             server.range_local(&request)
@@ -394,7 +396,8 @@ async fn read_txn(
         api.server.read_index().await?;
     }
     let request = Arc::new(request);
-    let (server, shared) = (api.server.clone(), request.clone());
+    let server = api.server.clone();
+    let shared = request.clone();
     let read = move || {
         let _permit = permit;
         server.read_txn_local(&shared)

@@ -159,7 +159,9 @@ impl MinorVersion {
         }
         let mut numbers = text.splitn(3, '.');
         let mut number = || numbers.next()?.parse::<i64>().ok();
-        let (major, minor, _patch) = (number()?, number()?, number()?);
+        let major = number()?;
+        let minor = number()?;
+        let _patch = number()?;
         Some(MinorVersion { major, minor })
     }
 

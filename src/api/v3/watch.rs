@@ -142,7 +142,8 @@ impl WatchServer {
     ) -> WatchServer {
         let progress_interval = progress_interval.max(MIN_PROGRESS_INTERVAL);
         let max_fragment_bytes = max_request_bytes.saturating_add(GRPC_OVERHEAD);
-        let (pages, lookups) = (FairSemaphore::new(), FairSemaphore::new());
+        let pages = FairSemaphore::new();
+        let lookups = FairSemaphore::new();
         WatchServer { header: Box::new(header), timers, random, offload, pages, lookups, progress_interval, max_fragment_bytes }
     }
 
@@ -266,7 +267,8 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     }
 
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
-        let (mut turn, mut progress) = (0, 0);
+        let mut turn = 0;
+        let mut progress = 0;
         while turn < PER_TURN {
             let requests = self.requests.as_mut().filter(|_| !self.watches.is_congested());
             let Some(Poll::Ready(request)) = requests.map(|requests| requests.poll_next(cx)) else { break };
@@ -533,7 +535,8 @@ type PrevRows = Vec<Option<Bytes>>;
 /// Looks up the previous rows of as many whole transactions as fit into one response. The size is
 /// known only now, and most clients reject messages above 4 MiB. It stops within a transaction at `max_bytes`.
 fn look_up(history: &dyn History, events: &[Arc<Event>], max_bytes: usize) -> Result<PrevRows, Fault> {
-    let (mut prev_rows, mut bytes) = (Vec::new(), 0);
+    let mut prev_rows = Vec::new();
+    let mut bytes = 0;
     history.each_prev_row(events, &mut |row| {
         let event = &events[prev_rows.len()];
         bytes += event.kv.len() + row.as_ref().map_or(0, Bytes::len);

@@ -21,7 +21,8 @@ fn put_op(key: &str) -> RequestOp {
 }
 
 fn delete_op(key: &str, range_end: &str) -> RequestOp {
-    let (key, range_end) = (key.to_owned().into(), range_end.to_owned().into());
+    let key = key.to_owned().into();
+    let range_end = range_end.to_owned().into();
     op(Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() }))
 }
 
@@ -98,7 +99,8 @@ fn key_is_checked_before_sort_options() {
 #[test]
 fn range_stream_rejects_sorting_and_filters() {
     let stream = |sort_order: SortOrder, sort_target: SortTarget, max_mod_revision| {
-        let (sort_order, sort_target) = (sort_order.into(), sort_target.into());
+        let sort_order = sort_order.into();
+        let sort_target = sort_target.into();
         range_stream(&RangeRequest { sort_order, sort_target, max_mod_revision, ..range_of("a") })
     };
     assert_eq!(stream(SortOrder::None, SortTarget::Key, 0), Ok(()));

@@ -77,8 +77,9 @@ impl Backend {
             return Ok(());
         }
         let ledger = self.ledger()?;
+        let current_path = self.current_path();
         // Use a unique name, as in `swap_in`. Without hard links, fall back to the file's own path.
-        let (current_path, name) = (self.current_path(), unique_sibling(&self.path, "compact"));
+        let name = unique_sibling(&self.path, "compact");
         let linked = fs::hard_link(&current_path, &name).is_ok();
         let opened = self.reopen(if linked { &name } else { &current_path }, ledger, || Ok(()));
         // Best effort: the next startup also removes it.

@@ -298,7 +298,8 @@ fn foreign_file_is_rejected() {
     let fault = Backend::open(&path, OPTIONS).err().unwrap().to_string();
     assert!(fault.contains("a database of etcd") && !fault.contains("corrupt"), "{fault}");
     assert_eq!(fs::read(&path).unwrap(), bbolt);
-    let (mut other, magic_at) = (vec![0; 32 * 1024], if size_of::<usize>() == 8 { 12 } else { 16 });
+    let mut other = vec![0; 32 * 1024];
+    let magic_at = if size_of::<usize>() == 8 { 12 } else { 16 };
     other[magic_at..][..4].copy_from_slice(&0xBEEF_C0DE_u32.to_ne_bytes());
     fs::write(&path, &other).unwrap();
     let fault = Backend::open(&path, OPTIONS).err().unwrap().to_string();

@@ -181,7 +181,8 @@ impl Quorum {
     /// Takes steps until `next` has none. Every attempt starts from a new member list, because a request that failed may
     /// still have been applied.
     pub fn converge(&mut self, next: &NextStep<'_>) -> Result<(), Exit> {
-        let (mut current, mut since) = (None, Instant::now());
+        let mut current = None;
+        let mut since = Instant::now();
         loop {
             let outcome = match self.refresh() {
                 Ok(()) => {
@@ -262,7 +263,8 @@ pub fn admission_step(roster: &Roster, this: &Board, members: &[Member]) -> Resu
             return Ok(Some(step));
         }
     }
-    let (name, url) = (&this.name, this.url(PEER_PORT));
+    let name = &this.name;
+    let url = this.url(PEER_PORT);
     let remove = |member: &Member| Ok(Some(Step::Remove(Box::new(member.clone()))));
     if let Some(dead) = members.iter().find(|member| this.replaces.contains(&member.name)) {
         return remove(dead);
@@ -306,7 +308,9 @@ mod tests {
     #[test]
     fn voter_is_removed_only_on_request() {
         let with = |last: &Member| [member(1, "a", "a", false), member(2, "b", "b", false), last.clone()];
-        let (voter, learner, other) = (member(3, "c", "c", false), member(3, "c", "c", true), member(4, "d", "d", false));
+        let voter = member(3, "c", "c", false);
+        let learner = member(3, "c", "c", true);
+        let other = member(4, "d", "d", false);
         assert!(step(&[], &with(&voter)).unwrap_err().contains("cluster replace c"));
         for (replaces, dead) in [(&["c"][..], voter), (&[], learner), (&["d"], other)] {
             assert_eq!(step(replaces, &with(&dead)), Ok(Some(Step::Remove(Box::new(dead)))));

@@ -54,7 +54,8 @@ impl Authority {
 
     /// Loads the CA in `dir`.
     pub fn load(dir: &Path) -> Result<Authority, Exit> {
-        let (certificate, path) = (folder::read(&dir.join(CA_CERT))?, dir.join(CA_KEY));
+        let certificate = folder::read(&dir.join(CA_CERT))?;
+        let path = dir.join(CA_KEY);
         match load_key(&path)? {
             Some(key) if certifies(&certificate, &key) => Ok(Authority { certificate, issuer: Issuer::new(ca_params(), key) }),
             _ => Err(Exit::error(format!(

@@ -124,7 +124,8 @@ fn nested_aliases_are_limited() {
 
 #[test]
 fn aliases_of_long_strings_are_limited() {
-    let (long, aliases) = ("x".repeat(1000), vec!["*a"; 1000].join(","));
+    let long = "x".repeat(1000);
+    let aliases = vec!["*a"; 1000].join(",");
     for anchored in [long.clone(), format!("{{{long}: 1}}")] {
         let why = yaml(&format!("a: &a {anchored}\nb: [{aliases}]\n")).unwrap_err();
         assert!(why.contains("aliases expand to too much data"), "{why}");

@@ -75,7 +75,8 @@ fn random_flags_and_variables_never_panic() {
             }
         }
         let args: Vec<&str> = args.iter().map(String::as_str).filter(|arg| !arg.contains("config-file")).collect();
-        let (key, value) = (table::variable(flag(&random)), word(&random));
+        let key = table::variable(flag(&random));
+        let value = word(&random);
         let env = [(key.as_str(), value.as_str())].map(|(k, v)| if k == "ETCD_CONFIG_FILE" { ("ETCD_X", v) } else { (k, v) });
         if let Err(refusal) = read_as(Program::Etcd, &args, &env) {
             let (ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) | ConfigErrorKind::Conflict(text)) = refusal.cause;

@@ -37,7 +37,8 @@ fn raw_of(args: &[&str]) -> String {
 fn every_flag_is_read_in_every_spelling() {
     let nothing = raw_of(&[]);
     for flag in FLAGS {
-        let (name, value) = (flag.name, sample(flag));
+        let name = flag.name;
+        let value = sample(flag);
         let wanted = raw_of(&[&format!("--{name}={value}")]);
         assert_ne!(wanted, nothing, "{name}");
         assert_eq!(raw_of(&[&format!("-{name}={value}")]), wanted, "{name}");
@@ -74,7 +75,8 @@ fn second_sample(flag: &Flag) -> &str {
 fn every_flag_is_read_from_its_variable() {
     for flag in FLAGS.iter().filter(|flag| flag.name != "version") {
         let variable = table::variable(flag.name);
-        let (mut settings, mut notices) = (Vec::new(), Vec::new());
+        let mut settings = Vec::new();
+        let mut notices = Vec::new();
         let env = [(variable.clone(), sample(flag).to_owned())];
         env::read(&env, &mut settings, &mut notices).unwrap();
         let wanted = raw_of(&[&format!("--{}={}", flag.name, sample(flag))]);

@@ -164,7 +164,8 @@ impl Printable for RoleDetails<'_> {
 }
 
 fn permission_line(permission: &Permission, out: &mut Output) {
-    let (key, end) = (&permission.key[..], &permission.range_end[..]);
+    let key = &permission.key[..];
+    let end = &permission.range_end[..];
     out.bytes(&match end {
         [] => [b"\t", key].concat(),
         [0] => [b"\t[", key, b", <open ended>"].concat(),

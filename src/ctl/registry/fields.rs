@@ -43,12 +43,14 @@ pub fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, emit: Emit<
     };
     leaf('-', old, &old_children);
     leaf('+', new, &new_children);
-    let (old_positions, new_positions) = (positions(&old_children), positions(&new_children));
+    let old_positions = positions(&old_children);
+    let new_positions = positions(&new_children);
     for (step, value) in &old_children {
         let counterpart = new_positions.get(step.as_str()).map(|at| new_children[*at].1);
         compare(&extend(path, step), Some(value), counterpart, emit);
     }
-    let (mut last_position, mut is_reordered) = (0, false);
+    let mut last_position = 0;
+    let mut is_reordered = false;
     for (step, value) in &new_children {
         match old_positions.get(step.as_str()) {
             Some(at) => is_reordered |= *at < std::mem::replace(&mut last_position, *at),
@@ -147,7 +149,8 @@ mod tests {
 
     #[test]
     fn list_items_are_matched_by_name() {
-        let (a, b) = (json!({ "name": "a", "value": 1 }), json!({ "name": "b" }));
+        let a = json!({ "name": "a", "value": 1 });
+        let b = json!({ "name": "b" });
         assert_eq!(lines(&json!({ "env": [a] }), &json!({ "env": [b, a] })), [r#"+ env[b].name: "b""#]);
         assert_eq!(
             lines(&json!({ "env": [a, b] }), &json!({ "env": [b, a] })),

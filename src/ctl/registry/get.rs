@@ -42,9 +42,12 @@ pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
 }
 
 fn print_fields(found: &Found, contents: &Contents<'_>, out: &mut Output) {
-    let (kv, [api_version, kind]) = (&found.response.kvs[0], contents.type_names());
+    let kv = &found.response.kvs[0];
+    let [api_version, kind] = contents.type_names();
     out.escaped_line(format!("{}: {api_version} {kind}, {} bytes", found.name, kv.value.len()));
-    let (created, changed, writes) = (kv.create_revision, kv.mod_revision, kv.version);
+    let created = kv.create_revision;
+    let changed = kv.mod_revision;
+    let writes = kv.version;
     let deleted = found.deleted_at.map_or(String::new(), |revision| format!(", deleted at {revision}"));
     out.escaped_line(format!("revision {changed}, created at {created}, written {writes} times{deleted}"));
     contents.describe(&mut |_, line| out.escaped_line(line));

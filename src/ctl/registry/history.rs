@@ -24,7 +24,8 @@ pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
     let mut view = args.view();
     let mut source = view.open(line, Some(&target.resource))?;
     let found = target.find(&mut source, &view, 0)?;
-    let (name, last) = (&found.name, found.response.header.unwrap_or_default().revision);
+    let name = &found.name;
+    let last = found.response.header.unwrap_or_default().revision;
     let [_, kind] = Contents::read(name, &found.response.kvs[0].value, view.show_secrets).type_names();
     if let Err(error) = timeline.read_events(&mut source, &view, name, &kind, last) {
         eprintln_lossy!("Warning: cannot read the Events: {}", crate::escape::text(&error.text));

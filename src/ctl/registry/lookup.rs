@@ -38,7 +38,8 @@ pub fn resource_path(source: &mut Source, word: &str, prefix: &str) -> Result<St
 /// Returns `PLURAL.GROUP` if `word` is one of the names in the spec of a CustomResourceDefinition.
 fn defined_as(spec: &Value, word: &str) -> Option<String> {
     let (name, qualifier) = word.split_once('.').unwrap_or((word, ""));
-    let (names, group) = (&spec["names"], text(&spec["group"]));
+    let names = &spec["names"];
+    let group = text(&spec["group"]);
     let is_name = |known: &Value| text(known).eq_ignore_ascii_case(name);
     let has_name = ["plural", "singular", "kind"].iter().any(|field| is_name(&names[*field]))
         || items(&names["shortNames"]).iter().any(is_name);
@@ -75,7 +76,8 @@ impl Target {
     /// The keys that the object may have, the likeliest first. Nothing in the store says whether a
     /// built-in resource is namespaced.
     fn keys(&self, view: &View) -> Vec<String> {
-        let (path, name) = (&view.path, &self.name);
+        let path = &view.path;
+        let name = &self.name;
         let mut keys = match &*view.namespace {
             "" => vec![format!("{path}{name}"), format!("{path}default/{name}")],
             namespace => vec![format!("{path}{namespace}/{name}"), format!("{path}{name}")],
@@ -106,7 +108,8 @@ impl Target {
         let last = if revision > 0 { revision } else { header.unwrap_or_default().revision };
         let mut remedy = format!("run `registry ls {}` to list the objects", self.resource);
         for key in &keys {
-            let (mut put, mut deleted_at) = (None, 0);
+            let mut put = None;
+            let mut deleted_at = 0;
             let searched = source.history(&Keys::one(key), last, &mut |write| {
                 match write.kv.version {
                     0 => deleted_at = write.kv.mod_revision,

@@ -104,7 +104,8 @@ impl Object {
         let envelope = fields(envelope)?;
         let type_meta = fields(bytes_of(&envelope, 1).unwrap_or_default())?;
         let text = |number| String::from_utf8_lossy(bytes_of(&type_meta, number).unwrap_or_default()).into_owned();
-        let (api_version, kind) = (text(1), text(2));
+        let api_version = text(1);
+        let kind = text(2);
         let is_hidden = !show_secrets && (may_be_secret || kind == "Secret");
         let mut object = Object { api_version, kind, is_hidden, ..Object::default() };
         for field in fields(bytes_of(&envelope, 2)?)? {
@@ -230,7 +231,9 @@ struct TypeMeta {
 fn indented(json: &str) -> Option<Vec<String>> {
     let mut indentation = 0;
     let mut lines = vec![String::new()];
-    let (mut depth, mut is_string, mut is_escaped) = (0_usize, false, false);
+    let mut depth = 0_usize;
+    let mut is_string = false;
+    let mut is_escaped = false;
     let mut previous = '\0';
     for c in json.chars() {
         if depth > MAX_JSON_DEPTH || indentation > MAX_INDENTATION_BYTES {

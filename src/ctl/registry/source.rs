@@ -157,7 +157,8 @@ impl Source {
     /// Visits every retained write up to revision `last`: first the puts that survived the last
     /// compaction, in key order, and then the writes since, in revision order.
     pub fn history(&mut self, keys: &Keys, last: i64, visit: Visitor<'_>) -> Result<(), Exit> {
-        let (until, mut has_begun) = (Until::Revision(last), false);
+        let until = Until::Revision(last);
+        let mut has_begun = false;
         let mut outcome = self.try_replay(keys, 1, until, false, &mut |write| {
             has_begun = true;
             visit(write)
@@ -177,7 +178,8 @@ impl Source {
     fn try_replay(&mut self, keys: &Keys, from: i64, until: Until, prev_kv: bool, visit: Visitor<'_>) -> Result<Outcome, Exit> {
         match (self, until) {
             (Source::Server(server), _) => {
-                let (key, range_end) = (keys.start.clone(), keys.end.clone());
+                let key = keys.start.clone();
+                let range_end = keys.end.clone();
                 // Without fragments, all events of a revision arrive in one message.
                 let create = WatchCreateRequest {
                     key,

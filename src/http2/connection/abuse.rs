@@ -53,7 +53,9 @@ impl<H> Connection<H> {
         let awaits_window = !self.window_waiters.is_empty() && !is_socket_full;
         let in_frame = self.block.is_some() || !self.partial.is_empty();
         let before = std::mem::replace(&mut self.probe, Probe { awaits_window, in_frame, ..Probe::default() });
-        let (mut sent, mut has_stalled, mut awaits_input) = (before.sent_by_freed, false, before.in_frame && in_frame);
+        let mut sent = before.sent_by_freed;
+        let mut has_stalled = false;
+        let mut awaits_input = before.in_frame && in_frame;
         for (_, stream) in &mut self.streams {
             let is_blocked = stream.is_blocked && stream.send_window <= 0 && !stream.is_send_closed() && !is_socket_full;
             has_stalled |= std::mem::replace(&mut stream.was_blocked, is_blocked) && is_blocked && stream.sent < min_bytes;

@@ -28,7 +28,8 @@ impl Decoder {
     /// dynamic table changed. While it does not, the same block decodes to the same fields.
     pub fn decode(&mut self, block: &[u8], mut each: impl FnMut(Field)) -> Result<bool, Malformed> {
         let mut cursor = Cursor(block);
-        let (mut is_first, mut has_changed) = (true, false);
+        let mut is_first = true;
+        let mut has_changed = false;
         while let Some(&first) = cursor.0.first() {
             // Representations, RFC 7541 §6.
             match first {

@@ -29,7 +29,9 @@ static CODES: Codes = codes();
 
 const fn codes() -> Codes {
     let mut codes = Codes { first: [0; MAX_BITS + 1], count: [0; MAX_BITS + 1], start: [0; MAX_BITS + 1], symbols: [0; 257] };
-    let (mut length, mut next, mut placed) = (MIN_BITS, 0, 0);
+    let mut length = MIN_BITS;
+    let mut next = 0;
+    let mut placed = 0;
     while length <= MAX_BITS {
         codes.first[length] = next;
         codes.start[length] = placed;
@@ -52,7 +54,8 @@ const fn codes() -> Codes {
 /// it may stay in the dynamic table for a long time.
 pub fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(bytes.len() * 8 / MIN_BITS);
-    let (mut code, mut length) = (0u32, 0);
+    let mut code = 0u32;
+    let mut length = 0;
     for byte in bytes {
         for bit in (0..8).rev() {
             code = code << 1 | u32::from(byte >> bit & 1);

@@ -67,7 +67,8 @@ fn malformed_blocks_are_rejected() {
 
 #[test]
 fn repeated_fields_are_indexed() {
-    let (mut encoder, mut decoder) = (Encoder::new(), Decoder::new());
+    let mut encoder = Encoder::new();
+    let mut decoder = Decoder::new();
     let send = |encoder: &mut Encoder| {
         let mut block = Vec::new();
         encoder.begin(&mut block);
@@ -98,7 +99,8 @@ fn repeated_fields_are_indexed() {
 
 #[test]
 fn eviction_keeps_tables_in_sync() {
-    let (mut encoder, mut decoder) = (Encoder::new(), Decoder::new());
+    let mut encoder = Encoder::new();
+    let mut decoder = Decoder::new();
     for n in 0..2_000 {
         let mut block = Vec::new();
         encoder.begin(&mut block);

@@ -49,7 +49,8 @@ impl Source {
 
     /// etcd's term and vote, with the commit index of the plan.
     fn hard_state(&self) -> HardState {
-        let (stored, commit) = (self.log.hard_state, self.plan.committed.index);
+        let stored = self.log.hard_state;
+        let commit = self.plan.committed.index;
         // etcd writes the hard state after the entries, so a crash can leave it a term behind. It has not voted in that term.
         let term = self.plan.last.term;
         if term > stored.term { HardState { term, vote: None, commit } } else { HardState { commit, ..stored } }
@@ -81,7 +82,9 @@ impl Source {
     /// Reads the rows of the source and of the checkpoint again, and compares them.
     fn verify_rows(&self, checkpoint: &mut CheckpointBuilder, state: &InitialState, progress: Progress<'_>) -> Result<(), Fault> {
         let leases: BTreeSet<i64> = state.leases.iter().map(|lease| lease.id.0).collect();
-        let (mut source, mut copy, mut done) = (RowDigest::default(), RowDigest::default(), 0);
+        let mut source = RowDigest::default();
+        let mut copy = RowDigest::default();
+        let mut done = 0;
         self.scan_rows(&mut |revision, row, bytes| {
             done += bytes as u64;
             progress("Verifying", done, self.database.size());

@@ -57,7 +57,10 @@ impl Log {
     pub fn scan(dir: &Path) -> Result<Log, Fault> {
         let files = consecutive_files(dir)?;
         let mut reader = Reader::open(&files, Position::default())?;
-        let (mut identity, mut hard_state, mut snapshots, mut spans) = (None, HardState::default(), Vec::new(), Vec::new());
+        let mut identity = None;
+        let mut hard_state = HardState::default();
+        let mut snapshots = Vec::new();
+        let mut spans = Vec::new();
         while let Some((at, record)) = reader.next()? {
             match record {
                 Record::Metadata(found) if *identity.get_or_insert(found) != found => {

@@ -96,7 +96,8 @@ pub fn parse_id(hex: &str) -> Option<MemberId> {
 pub fn read_buckets(database: &Database) -> Result<Membership, Fault> {
     let malformed = || corrupt("a member is malformed");
     let id = |key: &[u8]| str::from_utf8(key).ok().and_then(parse_id).ok_or_else(malformed);
-    let (mut members, mut removed) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut removed = Vec::new();
     database.scan(MEMBERS, &mut |key, value| {
         let id = id(key)?;
         members.push(MemberJson::parse(value).and_then(|json| json.into_member(id)).ok_or_else(malformed)?);

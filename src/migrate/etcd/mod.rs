@@ -77,7 +77,8 @@ impl Source {
         let (path, database, version) = open_current_database(&db, &log)?;
         let min_lease_ttl_secs = i64::try_from(config.min_lease_ttl.as_secs()).unwrap_or(i64::MAX);
         let rules = Rules { version, cluster_id: log.identity.cluster_id, min_lease_ttl_secs };
-        let (snap_dir, max_learners) = (parent(&db), config.max_learners);
+        let snap_dir = parent(&db);
+        let max_learners = config.max_learners;
         let plan = Plan::make(&plan::Inputs { database: &database, log: &log, snap_dir, rules: &rules, max_learners })?;
         Ok(Source { path, database, log, rules, plan, _lock: lock })
     }
@@ -115,7 +116,10 @@ impl Source {
 
     /// Describes the database, which lacks the entries that only the WAL has.
     pub fn inspect(&self, progress: Progress<'_>) -> Result<Summary, Fault> {
-        let (mut footprint, mut keys, mut revision, mut done) = (Footprint::default(), HashSet::<Box<[u8]>>::new(), 1, 0);
+        let mut footprint = Footprint::default();
+        let mut keys = HashSet::<Box<[u8]>>::new();
+        let mut revision = 1;
+        let mut done = 0;
         self.scan_rows(&mut |at, row, bytes| {
             done += bytes as u64;
             progress("Reading", done, self.database.size());
@@ -123,7 +127,8 @@ impl Source {
             revision = at.main;
             _ = if row.is_tombstone() { keys.remove(row.key) } else { keys.contains(row.key) || keys.insert(row.key.into()) };
         })?;
-        let (mut compacted, mut leases) = (-1, 0);
+        let mut compacted = -1;
+        let mut leases = 0;
         for name in schema::COMPACTIONS {
             if let Some(value) = self.database.get(schema::META, name)? {
                 compacted = compacted.max(RevisionKey::decode(&value)?.revision.main);
@@ -146,7 +151,8 @@ impl Source {
 
     fn notes(&self) -> Vec<String> {
         let Plan { base, last, members, has_peers, .. } = &self.plan;
-        let (tail, members) = (last.index.0 - base.index.0, members.list().len());
+        let tail = last.index.0 - base.index.0;
+        let members = members.list().len();
         let tail = (tail > 0).then(|| format!("{tail} WAL entries follow the state in etcd's database, and are converted too"));
         let peers = has_peers.then(|| format!("this is one of {members} members: stop etcd on all of them, and convert each"));
         tail.into_iter().chain(peers).collect()
@@ -209,7 +215,8 @@ fn open_database(path: &Path) -> Result<(Database, Version, Index), Fault> {
     let open = || {
         let database = Database::open(file)?;
         schema::check_buckets(&database)?;
-        let (version, index) = (Version::of(&database)?, database::consistent_index(&database)?);
+        let version = Version::of(&database)?;
+        let index = database::consistent_index(&database)?;
         Ok((database, version, index))
     };
     open().map_err(|fault| in_file(path, &fault))

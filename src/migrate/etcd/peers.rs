@@ -31,7 +31,8 @@ pub enum OnTlsFailure {
 
 /// Fails if etcd responds at a peer URL of one of `peers`.
 pub fn check_stopped(peers: &[Member], tls: &Tls, on_tls_failure: OnTlsFailure) -> Result<(), Fault> {
-    let (network, timers) = (Network::new(tls)?, SystemTimers::new(Host::real().clock));
+    let network = Network::new(tls)?;
+    let timers = SystemTimers::new(Host::real().clock);
     let probe = async |member: &Member, url: &String| {
         let peer = format!("{:?} at {url}", member.name);
         let check = async {

@@ -84,7 +84,8 @@ impl Plan {
             tail_bytes: 0,
             is_fresh_restore,
         };
-        let (committed_members, user_keys) = (plan.members.clone(), store.user_keys);
+        let committed_members = plan.members.clone();
+        let user_keys = store.user_keys;
         let mut planner =
             Planner { inputs, plan, members_at, committed_members, user_keys, catchup: VecDeque::new(), catchup_bytes: 0 };
         log.read(start.index, &mut |entry| planner.visit(entry))?;
@@ -94,7 +95,9 @@ impl Plan {
 
 /// Finds the last entry that the database includes, and checks that the log continues it.
 fn find_base(Inputs { database, log, .. }: &Inputs<'_>) -> Result<LogId, Fault> {
-    let (index, last, commit) = (database::consistent_index(database)?, log.last(), log.hard_state.commit);
+    let index = database::consistent_index(database)?;
+    let last = log.last();
+    let commit = log.hard_state.commit;
     if !log.continues(index) {
         return Err(Fault::new(format!("entries after {index}, where the database ends, are missing from the WAL")));
     }
@@ -148,7 +151,8 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     fn visit(&mut self, entry: Entry) -> Result<(), Fault> {
-        let (bytes, request) = (entry.data.len(), Request::decode(entry)?);
+        let bytes = entry.data.len();
+        let request = Request::decode(entry)?;
         let id = request.id;
         if id.index > self.plan.base.index {
             if let Some(Ambiguity::Always(request)) = request.ambiguity(self.inputs.rules) {

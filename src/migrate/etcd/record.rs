@@ -138,7 +138,8 @@ impl<'a> Reader<'a> {
                 *self = Reader::open(self.files, Position { file: at.file + 1, offset: 0, crc: at.crc })?;
                 continue;
             };
-            let (is_seed, crc) = (message.kind == CRC_SEED, message.crc);
+            let is_seed = message.kind == CRC_SEED;
+            let crc = message.crc;
             if is_seed && at.crc != 0 && at.crc != crc {
                 return Err(self.corrupt("it does not continue the checksum of the previous file"));
             }
@@ -193,8 +194,10 @@ impl<'a> Reader<'a> {
     /// A write consists of entries followed by a hard state, and etcd syncs it before it starts the next. Any record after such
     /// a pair therefore proves that the unreadable part had been synced, and may have been acknowledged.
     fn check_rest_is_unsynced(&self) -> Result<(), Fault> {
-        let (blank, mut chunk) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
-        let (mut offset, mut previous) = (self.at.offset, [0; 2]);
+        let blank = vec![0; CHUNK_BYTES];
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let mut offset = self.at.offset;
+        let mut previous = [0; 2];
         while offset + PREFIX_BYTES as u64 <= self.file_bytes {
             let chunk = &mut chunk[..(self.file_bytes - offset).min(CHUNK_BYTES as u64) as usize];
             self.file.get_ref().read_exact_at(chunk, offset).map_err(|error| Fault::io("read", self.path(), &error))?;
@@ -249,7 +252,9 @@ fn recognise_frame(bytes: &[u8]) -> Option<(u64, u64)> {
         rest = rest.strip_prefix(&[key])?;
         decode_varint(&mut rest).ok()
     };
-    let (kind, _crc, data_bytes) = (field(0x08)?, field(0x10)?, field(0x1a)?);
+    let kind = field(0x08)?;
+    let _crc = field(0x10)?;
+    let data_bytes = field(0x1a)?;
     let agrees = length.checked_sub((record.len() - rest.len()) as u64) == Some(data_bytes);
     (agrees && length <= MAX_RECORD_BYTES).then_some((kind, FRAME_HEADER_BYTES + length + padding))
 }

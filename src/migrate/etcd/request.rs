@@ -162,7 +162,9 @@ impl Request {
 }
 
 fn decode_normal(data: &Bytes) -> Option<(Body, RequestHeader)> {
-    let (mut rest, mut header, mut command) = (data.clone(), RequestHeader::default(), None);
+    let mut rest = data.clone();
+    let mut header = RequestHeader::default();
+    let mut command = None;
     while !rest.is_empty() {
         let (field, wire_type) = encoding::decode_key(&mut rest).ok()?;
         if (field, wire_type) == (ID, WireType::Varint) {

@@ -47,7 +47,8 @@ impl Pages<'_> {
         if !(1..=self.pager.page_count).contains(&number) {
             return Err(corrupt(&format!("it refers to page {number}, which does not exist")));
         }
-        let (word, bit) = (self.seen.entry(number / 64).or_default(), 1 << (number % 64));
+        let word = self.seen.entry(number / 64).or_default();
+        let bit = 1 << (number % 64);
         if *word & bit != 0 {
             return Err(corrupt(&format!("it refers to page {number} twice")));
         }
@@ -179,7 +180,8 @@ impl<'a> Cell<'a> {
     }
 
     fn row(bytes: &mut &'a [u8], usable_bytes: u64) -> Option<Cell<'a>> {
-        let (length, rowid) = (varint(bytes)?, varint(bytes)?.cast_signed());
+        let length = varint(bytes)?;
+        let rowid = varint(bytes)?.cast_signed();
         let local = bytes.split_off(..local_bytes(length, usable_bytes) as usize)?;
         let overflow = if local.len() as u64 == length { 0 } else { u32_at(bytes.split_off(..4)?, 0) };
         Some(Cell::Row { rowid, length, local, overflow })
@@ -188,7 +190,8 @@ impl<'a> Cell<'a> {
 
 /// How much of a record of `length` bytes stays in its leaf.
 fn local_bytes(length: u64, usable_bytes: u64) -> u64 {
-    let (most, least) = (usable_bytes - 35, (usable_bytes - 12) * 32 / 255 - 23);
+    let most = usable_bytes - 35;
+    let least = (usable_bytes - 12) * 32 / 255 - 23;
     if length <= most {
         return length;
     }
@@ -200,7 +203,8 @@ fn local_bytes(length: u64, usable_bytes: u64) -> u64 {
 fn freeblock_bytes(page: &[u8], mut offset: usize) -> Option<usize> {
     let mut total = 0;
     while offset != 0 {
-        let (next, size) = (u16_at(page, offset)?, u16_at(page, offset + 2)?);
+        let next = u16_at(page, offset)?;
+        let size = u16_at(page, offset + 2)?;
         if next != 0 && next < offset + size.max(4) {
             return None;
         }

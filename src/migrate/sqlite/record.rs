@@ -28,7 +28,8 @@ pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
 pub(super) fn decode<const N: usize>(record: &[u8]) -> Option<[Value<'_>; N]> {
     let mut rest = record;
     let header_bytes = usize::try_from(varint(&mut rest)?).ok()?;
-    let (mut types, mut body) = (record.get(record.len() - rest.len()..header_bytes)?, &record[header_bytes..]);
+    let mut types = record.get(record.len() - rest.len()..header_bytes)?;
+    let mut body = &record[header_bytes..];
     let mut columns = [Value::Null; N];
     for column in &mut columns {
         *column = value(varint(&mut types)?, &mut body)?;

@@ -49,13 +49,18 @@ impl WalIndex {
             return Ok(index);
         }
         let header = read_header(wal, page_bytes)?;
-        let (is_big_endian, salts) = (u32_at(&header, 0) & 1 == 1, &header[16..24]);
-        let (mut previous, mut frame) = (Checksum::stored_at(&header, 24), vec![0; FRAME_HEADER_BYTES + page_bytes]);
-        let (mut uncommitted, mut first_invalid) = (Vec::new(), None);
+        let is_big_endian = u32_at(&header, 0) & 1 == 1;
+        let salts = &header[16..24];
+        let mut previous = Checksum::stored_at(&header, 24);
+        let mut frame = vec![0; FRAME_HEADER_BYTES + page_bytes];
+        let mut uncommitted = Vec::new();
+        let mut first_invalid = None;
         for number in 0..(wal.length - HEADER_BYTES as u64) / frame.len() as u64 {
             let offset = HEADER_BYTES as u64 + number * frame.len() as u64;
             wal.read(&mut frame, offset)?;
-            let (page, pages_at_commit, stored) = (u32_at(&frame, 0), u32_at(&frame, 4), Checksum::stored_at(&frame, 16));
+            let page = u32_at(&frame, 0);
+            let pages_at_commit = u32_at(&frame, 4);
+            let stored = Checksum::stored_at(&frame, 16);
             let computed = || previous.append(&frame[..8], is_big_endian).append(&frame[FRAME_HEADER_BYTES..], is_big_endian);
             let is_valid = page != 0 && frame[8..16] == *salts && computed() == stored;
             previous = stored;
@@ -82,7 +87,8 @@ impl WalIndex {
 fn read_header(wal: &Input, page_bytes: usize) -> Result<[u8; HEADER_BYTES], Fault> {
     let mut header = [0; HEADER_BYTES];
     wal.read(&mut header, 0)?;
-    let (magic, version) = (u32_at(&header, 0), u32_at(&header, 4));
+    let magic = u32_at(&header, 0);
+    let version = u32_at(&header, 4);
     if magic & !1 != MAGIC || Checksum::default().append(&header[..24], magic & 1 == 1) != Checksum::stored_at(&header, 24) {
         return Err(corrupt(wal, "its header is invalid"));
     }

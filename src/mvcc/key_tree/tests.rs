@@ -28,7 +28,8 @@ impl Pair {
     /// Compacts the keys from `first` on, at a revision above all writes.
     fn compact(&mut self, first: &[u8]) {
         self.main += 1;
-        let (main, mut empty) = (self.main, Vec::new());
+        let main = self.main;
+        let mut empty = Vec::new();
         self.tree.visit_from(first, &mut |key, index| {
             if !index.compact(main, &mut Vec::new()) {
                 empty.push(key.to_vec());
@@ -92,7 +93,8 @@ fn random_key(rng: &mut Rng, padding: usize) -> Vec<u8> {
 fn tree_matches_a_btree_map_as_it_grows_and_shrinks() {
     // Long keys exceed the longest shared prefix, and make a deep tree of small nodes.
     for (seed, padding, writes) in [(1, 0, 4000), (2, 200, 1500), (3, 5000, 200)] {
-        let (mut rng, mut pair) = (Rng::new(seed), Pair::default());
+        let mut rng = Rng::new(seed);
+        let mut pair = Pair::default();
         let mut height = 0;
         for deleted_of_8 in [0, 1, 4, 7, 0, 8] {
             for _ in 0..writes * usize::from(deleted_of_8 < 8) {
@@ -104,7 +106,8 @@ fn tree_matches_a_btree_map_as_it_grows_and_shrinks() {
                 }
             }
             for _ in 0..10 {
-                let (first, end) = (random_key(&mut rng, padding), random_key(&mut rng, padding));
+                let first = random_key(&mut rng, padding);
+                let end = random_key(&mut rng, padding);
                 let main = pair.main - rng.below(writes) as i64 * rng.below(2) as i64;
                 for range in [KeyRange::One(&first), KeyRange::From(&first), KeyRange::Between(&first, &end)] {
                     pair.check_range(&range, main);

@@ -86,10 +86,8 @@ impl Model {
         if at < self.compacted {
             return Err(Error::Compacted);
         }
-        let (order, target) = (
-            SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSortOption)?,
-            SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSortOption)?,
-        );
+        let order = SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSortOption)?;
+        let target = SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSortOption)?;
         let found = self.at(at);
         let mut kvs: Vec<KeyValue> = found
             .values()
@@ -293,7 +291,8 @@ impl Model {
     /// The HashKV of a server whose compaction has finished.
     pub fn hash(&self, upto: i64) -> u32 {
         let mut bytes = b"key".to_vec();
-        let (seen, left) = (self.at(upto), self.left());
+        let seen = self.at(upto);
+        let left = self.left();
         for write in self.history.iter().filter(|write| write.revision.main <= upto) {
             let Revision { main, sub } = write.revision;
             let kept = seen.get(&write.kv.key[..]).is_some_and(|seen| seen.revision == write.revision);

@@ -360,14 +360,17 @@ impl Run {
             assert_eq!(got, Err(Error::Compacted));
         } else {
             let upto = if revision == 0 { self.model.current } else { revision };
-            let (hash, compact_revision, current) = (self.model.hash(upto), self.model.compacted, self.model.current);
+            let hash = self.model.hash(upto);
+            let compact_revision = self.model.compacted;
+            let current = self.model.current;
             assert_eq!(got, Ok(HashKv { hash, compact_revision, revision: upto, current }));
         }
     }
 
     fn history(&mut self) {
         let from = self.revision();
-        let (key, range_end) = (self.key(), self.range_end());
+        let key = self.key();
+        let range_end = self.range_end();
         let max_bytes = self.rng.below(40);
         let wanted = |row_key: &[u8]| in_range(row_key, &key, &range_end);
         let mut events = Vec::new();

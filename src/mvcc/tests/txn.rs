@@ -104,7 +104,9 @@ fn value_compares_agree_in_memory_and_on_disk() {
         assert_eq!((read.succeeded, counted.count == 1), (written.succeeded, written.succeeded));
         read.succeeded
     };
-    let (equal, more, less) = (CompareResult::Equal, CompareResult::Greater, CompareResult::Less);
+    let equal = CompareResult::Equal;
+    let more = CompareResult::Greater;
+    let less = CompareResult::Less;
     for in_memory in [true, false] {
         if !in_memory {
             checkpoint_fully(&store, &backend);

@@ -225,7 +225,8 @@ mod tests {
 
     fn assert_invariants<T>(link: &Link<T>) -> (u8, Option<End>) {
         let Some(node) = link else { return (0, None) };
-        let ((left, left_end), (right, right_end)) = (assert_invariants(&node.left), assert_invariants(&node.right));
+        let (left, left_end) = assert_invariants(&node.left);
+        let (right, right_end) = assert_invariants(&node.right);
         assert!(left.abs_diff(right) <= 1, "subtree heights {left} and {right}");
         assert_eq!(node.height, 1 + left.max(right));
         let max_end = [left_end, right_end, Some(node.interval.end.clone())].into_iter().flatten().max();

@@ -308,7 +308,8 @@ impl WatchStream {
             watcher.in_page = watcher.next >= from;
         }
         self.is_reading = true;
-        let (history, unsynced) = (self.hub.history.clone(), self.unsynced.clone());
+        let history = self.hub.history.clone();
+        let unsynced = self.unsynced.clone();
         let limits = &self.hub.limits;
         let max_bytes = if self.hub.queues.has_capacity() { limits.page } else { limits.low_memory_page };
         Some(CatchUp { history, unsynced, from, max_bytes, store: self.store.clone() })
@@ -343,7 +344,8 @@ impl WatchStream {
         let limits = &self.hub.limits;
         let unsynced = Arc::make_mut(&mut self.unsynced);
         let mut matches = Matches::default();
-        let (mut spent, limit) = (0, self.queue.limit());
+        let mut spent = 0;
+        let limit = self.queue.limit();
         for transaction in page.events.chunk_by(|a, b| a.revision.main == b.revision.main) {
             matches.find(unsynced, transaction, |watcher: &Watcher, event: &Event| watcher.in_page && watcher.wants(event));
             for (slot, events) in matches.by_watcher(transaction) {

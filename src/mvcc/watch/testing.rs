@@ -164,7 +164,8 @@ impl History for FakeHistory {
             return Err(HistoryError::Compacted(state.compacted));
         }
         let mut page = HistoryPage { events: Vec::new(), next: state.current + 1, current: state.current };
-        let (mut scanned, mut bytes) = (0, 0);
+        let mut scanned = 0;
+        let mut bytes = 0;
         let rest = &state.events[state.events.partition_point(|event| event.revision.main < from)..];
         for transaction in rest.chunk_by(|a, b| a.revision.main == b.revision.main) {
             if scanned >= state.page_rows || bytes >= max_bytes {

@@ -187,7 +187,8 @@ mod tests {
                     let (slot, .., value) = naive.swap_remove(rng.below(naive.len()));
                     assert_eq!(watchers.remove(slot).1, value);
                 } else {
-                    let (key, end) = (rng.key(), rng.range_end());
+                    let key = rng.key();
+                    let end = rng.range_end();
                     if let Some(range) = WatchedKeys::new(&key, &end) {
                         naive.push((watchers.insert(range, step), key, end, step));
                     }

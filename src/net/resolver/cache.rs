@@ -111,7 +111,8 @@ impl Cache {
 
     /// Starts a lookup, unless the answer is current or a lookup is unfinished.
     pub fn request(self: &Arc<Self>, query: &Query) {
-        let (now, source) = (self.now(), query.source);
+        let now = self.now();
+        let source = query.source;
         let mut state = self.state();
         let Some(entry) = state.touch(query).filter(|entry| entry.pending_since.is_none() && now >= entry.expires) else {
             return;
@@ -143,7 +144,8 @@ impl Cache {
             let entry = state.find(&query).expect("an entry with an unfinished lookup is not evicted");
             let before = entry.answer.clone();
             entry.finish(result, self.now());
-            let (after, is_peer) = (entry.answer.clone(), entry.is_peer);
+            let after = entry.answer.clone();
+            let is_peer = entry.is_peer;
             if is_peer && before.valid() != after.valid() {
                 self.schedule_save(&mut state);
             }

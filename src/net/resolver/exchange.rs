@@ -46,7 +46,8 @@ pub(super) fn exchange(sockets: Vec<io::Result<UdpSocket>>, timeout: Duration, q
     let mut sockets: Vec<UdpSocket> =
         sockets.into_iter().filter_map(|socket| socket.map_err(|error| last_error = error).ok()).collect();
     let mut buffer = vec![0; MAX_PACKET_BYTES];
-    let (mut next_send, mut interval) = (Instant::now(), RETRANSMIT_AFTER);
+    let mut next_send = Instant::now();
+    let mut interval = RETRANSMIT_AFTER;
     let mut deadline = next_send + timeout;
     while !sockets.is_empty() {
         let now = Instant::now();

@@ -35,7 +35,8 @@ pub(in crate::net) fn list() -> io::Result<Vec<Interface>> {
     if unsafe { libc::getifaddrs(&mut list) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    let (mut found, mut next) = (Vec::new(), list);
+    let mut found = Vec::new();
+    let mut next = list;
     // SAFETY: the entries are valid until `freeifaddrs`, and the list ends with a null pointer.
     while let Some(entry) = unsafe { next.as_ref() } {
         next = entry.ifa_next;

@@ -128,7 +128,8 @@ impl Querier for MulticastQuery<'_> {
     /// Fails only if no interface works.
     fn send(&self, socket: &UdpSocket) -> io::Result<()> {
         let is_ipv6 = socket.local_addr()?.is_ipv6();
-        let (mut result, mut done) = (Err(io::ErrorKind::NetworkUnreachable.into()), Vec::new());
+        let mut result = Err(io::ErrorKind::NetworkUnreachable.into());
+        let mut done = Vec::new();
         for interface in self.interfaces.iter().filter(|own| own.address.is_ipv6() == is_ipv6) {
             if !done.contains(&interface.index) {
                 done.push(interface.index);

@@ -73,7 +73,8 @@ pub struct MockResolver {
 
 impl MockResolver {
     pub fn new() -> MockResolver {
-        let (script, timers) = (Arc::<(Mutex<Script>, Condvar)>::default(), TestTimers::default());
+        let script = Arc::<(Mutex<Script>, Condvar)>::default();
+        let timers = TestTimers::default();
         let shared = script.clone();
         let lookup = move |query: &Query| {
             let mut script = shared.0.lock().unwrap();

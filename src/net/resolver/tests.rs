@@ -23,7 +23,8 @@ fn lookup(mock: &MockResolver, name: &str) -> Answer {
 
 /// Looks up `name` while DNS is stalled, and expects the caller to wait for exactly `time`.
 fn lookup_taking(mock: &MockResolver, name: &str, time: Duration) -> Answer {
-    let (name, step) = (host(name), Duration::from_millis(1));
+    let name = host(name);
+    let step = Duration::from_millis(1);
     let mut answer = pin!(mock.resolver.addresses(&name, WAIT));
     for step in [time - step, step] {
         assert_eq!(block_on(poll_once(&mut answer)), None);

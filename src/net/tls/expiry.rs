@@ -70,7 +70,8 @@ pub fn expiry_warnings() -> Vec<String> {
     let now = unix_time().as_secs().cast_signed();
     let warning = |expiry: Expiry| {
         let verb = if expiry.has_passed(now) { "expired" } else { "expires" };
-        let (file, time) = (expiry.file.escape_debug(), rfc3339(expiry.not_after));
+        let file = expiry.file.escape_debug();
+        let time = rfc3339(expiry.not_after);
         format!("The certificate \"{}\" in {file} {verb} at {time}. Renew it, or remove it if it is unused.", expiry.subject)
     };
     expiries().into_iter().filter(|expiry| expiry.is_near(now)).map(warning).collect()
@@ -101,7 +102,8 @@ fn check_periodically() {
 
 /// Logs the warnings that are due.
 pub fn log_warnings() {
-    let (now, expiries) = (unix_time().as_secs().cast_signed(), expiries());
+    let now = unix_time().as_secs().cast_signed();
+    let expiries = expiries();
     let due = monitor().as_mut().map(|monitor| monitor.take_due(expiries, now));
     for expiry in due.unwrap_or_default() {
         let state = if expiry.has_passed(now) { "has expired" } else { "expires within 30 days" };
@@ -133,7 +135,8 @@ fn read_file(file: &Path) -> Vec<Expiry> {
 
 /// Whether the CA `new` takes over from `old` without a gap, so that the expiry of `old` is harmless.
 fn is_renewal(new: &X509Certificate<'_>, old: &X509Certificate<'_>) -> bool {
-    let (validity, end) = (new.validity(), old.validity().not_after);
+    let validity = new.validity();
+    let end = old.validity().not_after;
     old.is_ca()
         && new.subject().as_raw() == old.subject().as_raw()
         && new.public_key().raw == old.public_key().raw

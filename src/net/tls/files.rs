@@ -72,8 +72,10 @@ pub fn client_config(tls: &Tls) -> Result<Arc<ClientConfig>, String> {
 /// Loads a certificate chain and its key. rustls's own loader would refuse certificates that Go
 /// accepts, such as those of version 1.
 pub fn key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, String> {
-    let (chain, key) = (certificates("certificate", cert_file)?, private_key(key_file)?);
-    let (cert_file, key_file) = (cert_file.display(), key_file.display());
+    let chain = certificates("certificate", cert_file)?;
+    let key = private_key(key_file)?;
+    let cert_file = cert_file.display();
+    let key_file = key_file.display();
     let public_key = x509::check_encoding(&chain[0])
         .and_then(|()| x509::public_key(&chain[0]))
         .map_err(|why| format!("cannot use the certificate in {cert_file}: {why}"))?;
@@ -88,7 +90,8 @@ pub fn key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, Strin
 
 /// Fails if the file has no usable CA. An unusable one does not affect the others.
 fn load_ca_file(ca_file: &Path) -> Result<TrustStore, String> {
-    let (mut trusted, certificates) = (TrustStore::default(), certificates("CA", ca_file)?);
+    let mut trusted = TrustStore::default();
+    let certificates = certificates("CA", ca_file)?;
     let count = certificates.len();
     let rejections: Vec<_> = certificates.into_iter().filter_map(|ca| trusted.add(ca).err()).collect();
     if rejections.len() == count {
@@ -146,7 +149,8 @@ pub fn certificates(kind: &str, path: &Path) -> Result<Vec<CertificateDer<'stati
 
 /// The first private key of a PEM file.
 fn private_key(path: &Path) -> Result<PrivateKey, String> {
-    let (text, path) = (read("private key", path)?, path.display());
+    let text = read("private key", path)?;
+    let path = path.display();
     let block =
         pem::blocks(&text).into_iter().find(|block| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY"));
     let block = block.ok_or_else(|| format!("the private key file {path} {}", pem::explain_missing("private key", &text)))?;

@@ -149,7 +149,8 @@ impl TlsAcceptor {
     /// Performs the handshake. `from` is the client's IP address, or `None` on a Unix socket.
     pub async fn accept(self: Arc<Self>, stream: Stream, from: Option<IpAddr>) -> io::Result<Negotiated> {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
-        let (files, permit) = (self.files.clone(), self.signers.acquire_arc().await);
+        let files = self.files.clone();
+        let permit = self.signers.acquire_arc().await;
         // Checking the files may block on a stalled disk, and the response to the hello includes a
         // signature, which is slow with a large RSA key. Neither may stall other connections.
         let handshake = smol::unblock(move || {

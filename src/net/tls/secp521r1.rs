@@ -63,8 +63,10 @@ mod tests {
     #[test]
     fn only_uncompressed_points_on_the_curve_are_accepted() {
         let start = || Secp521r1.start().unwrap();
-        let (one, other) = (start(), start());
-        let (mut point, others_point) = (one.pub_key().to_vec(), other.pub_key().to_vec());
+        let one = start();
+        let other = start();
+        let mut point = one.pub_key().to_vec();
+        let others_point = other.pub_key().to_vec();
         assert_eq!(one.complete(&others_point).unwrap().secret_bytes(), other.complete(&point).unwrap().secret_bytes());
         let compressed = [&[2][..], &point[1..=SCALAR_LEN]].concat();
         point[100] ^= 1;

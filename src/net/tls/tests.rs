@@ -280,7 +280,8 @@ fn failed_reload_keeps_previous_files() {
 fn revocation_applies_immediately() {
     let files = Files::new();
     // Serial 0x80 has its high bit set, so DER prefixes a zero byte.
-    let (one, other) = (files.authority.sign("one", 0x80, &[]), files.authority.sign("other", 2, &[]));
+    let one = files.authority.sign("one", 0x80, &[]);
+    let other = files.authority.sign("other", 2, &[]);
     let tls = Tls { crl_file: Some(files.path("crl")), ..files.mutual() };
     files.write("crl", files.authority.revoke(&[]).pem().unwrap());
     let acceptor = TlsAcceptor::new(&tls).unwrap();
@@ -357,7 +358,8 @@ fn ca_expires_without_a_reload() {
     params.distinguished_name.push(DnType::CommonName, "ca\u{1b}[2J");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_after = date_time_ymd(2030, 1, 1);
-    let (last_second, key) = (params.not_after.unix_timestamp().unsigned_abs(), KeyPair::generate().unwrap());
+    let last_second = params.not_after.unix_timestamp().unsigned_abs();
+    let key = KeyPair::generate().unwrap();
     let mut trusted = x509::TrustStore::default();
     trusted.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
     let leaf = CertificateParams::default().signed_by(&KeyPair::generate().unwrap(), &Issuer::new(params, key)).unwrap();
@@ -568,7 +570,8 @@ fn peer_handshake(acceptor: &Arc<TlsAcceptor>, connector: &Arc<TlsConnector>, ho
 
 #[test]
 fn peers_verify_ca_and_host_name() {
-    let (files, strangers) = (Files::new(), Files::new());
+    let files = Files::new();
+    let strangers = Files::new();
     let acceptor = TlsAcceptor::for_peers(&files.mutual()).unwrap();
     let connector = TlsConnector::new(&files.mutual()).unwrap();
     let handshake = |connector: &Arc<TlsConnector>, host: &str| peer_handshake(&acceptor, connector, host, "127.0.0.1");

@@ -65,7 +65,8 @@ mod tests {
     /// A busy connection always has pending output, and must not look unresponsive because of it.
     #[test]
     fn reservation_is_released_once_its_bytes_are_sent() {
-        let (calls, finished) = (Budget::new(100), FinishedCalls::default());
+        let calls = Budget::new(100);
+        let finished = FinishedCalls::default();
         finished.push(calls.charge(10));
         finished.release_sent(0, 500);
         finished.push(calls.charge(20));

@@ -68,7 +68,8 @@ pub fn unary(shared: Arc<CallResources>, open_call: OpenCall) -> impl Future<Out
 
 /// Waits until the connection's response budget has capacity and few enough calls are running.
 async fn wait_to_run(shared: &CallResources) -> Reservation {
-    let (mut replies, mut running) = (CapacityWaiter::of(&shared.replies), CapacityWaiter::of(&shared.running));
+    let mut replies = CapacityWaiter::of(&shared.replies);
+    let mut running = CapacityWaiter::of(&shared.running);
     poll_fn(|cx| {
         ready!(replies.poll(cx));
         running.poll(cx)

@@ -132,9 +132,12 @@ struct Closed;
 impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection<A, F> {
     fn new(stream: Stream, conn: Arc<ConnectionContext>, registration: Registration, run_job: A) -> Self {
         let deadlines = DeadlineQueue::new(conn.timers.clone());
-        let (budget, finished) = (conn.memory.of_connection(), Arc::<FinishedCalls>::default());
-        let (resources, stall) = (Arc::new(conn.resources(&budget)), StallGuard::new(conn.clone()));
-        let (streams, socket) = (Streams::new(settings(&conn), &budget.unread, resources.intake.clone()), Socket::new(stream));
+        let budget = conn.memory.of_connection();
+        let finished = Arc::<FinishedCalls>::default();
+        let resources = Arc::new(conn.resources(&budget));
+        let stall = StallGuard::new(conn.clone());
+        let streams = Streams::new(settings(&conn), &budget.unread, resources.intake.clone());
+        let socket = Socket::new(stream);
         let shared = conn.offer.services.as_ref().map(|services| {
             Arc::new(CallResources {
                 services: services.clone(),
@@ -151,7 +154,8 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
                 message_limit: conn.settings.message_limit(),
             })
         });
-        let (interval, timeout) = (conn.settings.keepalive_interval, conn.settings.keepalive_timeout);
+        let interval = conn.settings.keepalive_interval;
+        let timeout = conn.settings.keepalive_timeout;
         let keepalive = Keepalive::new(conn.timers.clone(), interval, timeout);
         let jobs = FuturesUnordered::new();
         let pings = PingPolicy::new(conn.settings.keepalive_min_time);
@@ -453,7 +457,8 @@ fn open(conn: &ConnectionContext, shared: &CallResources, head: &Arc<RequestHead
         Route::Unary(_) => (&shared.replies, &shared.lists),
         _ => (&shared.streamed, &shared.streamed_lists),
     };
-    let (replies, lists) = (replies.clone(), lists.clone());
+    let replies = replies.clone();
+    let lists = lists.clone();
     let call = Call { head: head.clone(), peer: conn.peer.clone(), deadline, replies, lists };
     Ok(Opened { route, call, encoding })
 }

@@ -232,14 +232,18 @@ impl ConnectionServer {
     }
 
     async fn accept_all(self: &Arc<Self>, listener: &Listener, services: &ListenerServices) {
-        let (endpoint, mut pause) = (Arc::new(listener.endpoint()), INITIAL_BACKOFF);
+        let endpoint = Arc::new(listener.endpoint());
+        let mut pause = INITIAL_BACKOFF;
         loop {
             let permit = self.permit(listener.wait_for_pending()).await;
             match listener.next().await {
                 Ok((socket, addr)) => {
                     pause = INITIAL_BACKOFF;
-                    let (server, services, endpoint) = (self.clone(), services.clone(), endpoint.clone());
-                    let (executor, registration) = (self.executor(), self.register_unidentified());
+                    let server = self.clone();
+                    let services = services.clone();
+                    let endpoint = endpoint.clone();
+                    let executor = self.executor();
+                    let registration = self.register_unidentified();
                     let serve = {
                         let executor = executor.clone();
                         async move {
@@ -336,7 +340,8 @@ fn set_socket_options(stream: &TcpStream) {
 /// reading, and they count towards the memory limit of a container.
 fn limit_unsent_bytes(stream: &TcpStream) {
     let bytes: libc::c_int = 64 * 1024;
-    let (value, length) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+    let value = (&raw const bytes).cast();
+    let length = size_of_val(&bytes) as libc::socklen_t;
     // SAFETY: The descriptor is open while `stream` is borrowed, and `value` points to `length` bytes.
     unsafe { libc::setsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, length) };
 }

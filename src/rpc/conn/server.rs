@@ -71,7 +71,8 @@ impl ConnectionServer {
 
     /// Serves one connection over any byte stream, until it closes.
     pub async fn serve(&self, io: impl Io, protocol: Protocol, peer: Peer, services: ListenerServices) {
-        let (executor, registration) = (self.executor(), self.register());
+        let executor = self.executor();
+        let registration = self.register();
         self.serve_registered(executor, Stream::new(io), protocol, peer, services, registration).await;
     }
 

@@ -214,7 +214,8 @@ impl ConnectionLimits {
     fn for_file_limit(files: usize) -> ConnectionLimits {
         const RESERVED_FILES: usize = 128;
         let free = files.saturating_sub(RESERVED_FILES).max(32);
-        let (members, monitors) = ((free / 4).min(256), (free / 8).min(32));
+        let members = (free / 4).min(256);
+        let monitors = (free / 8).min(32);
         ConnectionLimits { clients: free - members - monitors, members, monitors }
     }
 }

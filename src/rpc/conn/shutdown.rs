@@ -121,7 +121,8 @@ impl Registration {
 
     /// Returns a callback that protects this connection from eviction.
     pub fn mark_identified(&self) -> impl FnOnce() + Send + 'static {
-        let (registry, id) = (self.registry.clone(), self.id);
+        let registry = self.registry.clone();
+        let id = self.id;
         move || {
             registry.lock().unidentified.remove(&id);
         }

@@ -64,7 +64,8 @@ impl Streams {
     /// Creates the state of a new connection. Request bytes that no handler has read are charged to
     /// `unread`.
     pub fn new(settings: Settings, unread: &Arc<Budget>, intake: Arc<Intake>) -> Arc<Streams> {
-        let (http2, untaken) = (Connection::new(settings), unread.charge(0));
+        let http2 = Connection::new(settings);
+        let untaken = unread.charge(0);
         Arc::new(Streams { state: Mutex::new(State { http2, connection_task: None, is_polling: false, untaken }), intake })
     }
 

@@ -98,7 +98,8 @@ mod tests {
         for first in 0..=8 {
             for second in first..=8 {
                 let mut rest = whole();
-                let (mut one, mut two) = (rest.split_to(first), rest.split_to(second - first));
+                let mut one = rest.split_to(first);
+                let mut two = rest.split_to(second - first);
                 let mut three = rest;
                 let parts = [&mut one, &mut two, &mut three].map(|part| part.copy_to_bytes(part.remaining()));
                 assert_eq!(parts[0], bytes[..first]);

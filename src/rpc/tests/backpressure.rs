@@ -184,13 +184,15 @@ fn compressed_request_waits_for_its_full_length() {
     for message in [vec![0; LARGE], noise.chain(vec![0; LARGE - 40_000]).collect()] {
         let rig = tight();
         let call = |method: &str| {
-            let (client, body) = (rig.client(), flagged(1, &gzip(&message)));
+            let client = rig.client();
+            let body = flagged(1, &gzip(&message));
             let request = post(&format!("/test.Service/{method}")).header("grpc-encoding", "gzip");
             let call = rig.executor.spawn(async move { client.request(request, body).await });
             rig.settle();
             call
         };
-        let (holder, waiting) = (call("Stuck"), call("Echo"));
+        let holder = call("Stuck");
+        let waiting = call("Echo");
         assert_eq!(rig.services.started.load(Ordering::SeqCst), 1);
         drop(holder);
         rig.settle();
@@ -277,7 +279,8 @@ fn stalled_readers_are_closed_only_while_memory_is_scarce() {
         let _few: Vec<_> = (0..10).map(stall).collect();
         pass_seconds(&rig, 100);
         assert_eq!(closed(), 0);
-        let (good, mut reader) = (rig.client(), RawClient::new(&rig));
+        let good = rig.client();
+        let mut reader = RawClient::new(&rig);
         reader.call(&rig, "Big", &[0; 10]);
         let _more: Vec<_> = (0..10).map(stall).collect();
         for _ in 0..2 {
@@ -328,7 +331,8 @@ fn light_client_is_not_closed_between_headers_and_data() {
     let _make_memory_scarce: Vec<_> = (0..150).map(hold).collect();
     let mut client = RawClient::new(&rig);
     for _ in 0..5 {
-        let (stream, headers) = (client.next, client.headers("server", "Echo"));
+        let stream = client.next;
+        let headers = client.headers("server", "Echo");
         client.write(&rig, headers);
         pass_seconds(&rig, 3);
         client.write(&rig, frame(0, 1, stream, &framed(b"")));

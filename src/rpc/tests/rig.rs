@@ -191,7 +191,8 @@ impl Rig {
     }
 
     pub fn with(settings: Settings) -> Rig {
-        let (executor, timers) = (Arc::new(Executor::new()), TestTimers::default());
+        let executor = Arc::new(Executor::new());
+        let timers = TestTimers::default();
         let connections = ConnectionServer::new(settings, vec![executor.clone()], Arc::new(timers.clone()));
         Rig { executor, timers, connections, services: Arc::default() }
     }

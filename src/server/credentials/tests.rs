@@ -33,7 +33,8 @@ fn signed(header: &str, claims: &str) -> String {
 
 #[test]
 fn token_expires_even_when_cached() {
-    let (jwt, ann) = (hs256(), Caller::user("ann", 7));
+    let jwt = hs256();
+    let ann = Caller::user("ann", 7);
     let token = jwt.issue(&ann, at(100)).unwrap();
     assert_eq!(jwt.cached(token.as_bytes(), at(100)), None);
     assert_eq!(jwt.verify(token.as_bytes(), at(100)).as_ref(), Ok(&ann));
@@ -84,7 +85,8 @@ fn cache_is_bounded() {
 fn public_key_verifies_but_does_not_sign() {
     let parameters = b"-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
     let signer = Jwt::new("ES256", &[parameters, &key_file("p256.key")[..]].concat(), b"", TTL).unwrap();
-    let (verifier, ann) = (Jwt::new("ES256", b"", &key_file("p256.pub"), TTL).unwrap(), Caller::user("ann", 7));
+    let verifier = Jwt::new("ES256", b"", &key_file("p256.pub"), TTL).unwrap();
+    let ann = Caller::user("ann", 7);
     assert_eq!(verifier.issue(&ann, at(0)), Err(AuthError::VerifyOnly));
     assert_eq!(verifier.verify(signer.issue(&ann, at(0)).unwrap().as_bytes(), at(0)), Ok(ann));
 }

@@ -60,7 +60,8 @@ impl Handle {
 
     /// [`Handle::lease_renew`] on the leader.
     pub(super) async fn renew_as_leader(&self, id: i64) -> Result<i64, Error> {
-        let (mut has_caught_up, mut is_confirmed) = (false, false);
+        let mut has_caught_up = false;
+        let mut is_confirmed = false;
         loop {
             let now = self.shared.host.clock.now();
             let renewal = self.shared.lessor().renew(LeaseId(id), now);

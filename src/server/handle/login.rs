@@ -44,7 +44,9 @@ impl Handle {
             return known;
         }
         if let Tokens::Jwt(jwt) = &self.shared.credentials.tokens {
-            let (jwt, token, clock) = (jwt.clone(), token.to_vec(), self.shared.host.clock.clone());
+            let jwt = jwt.clone();
+            let token = token.to_vec();
+            let clock = self.shared.host.clock.clone();
             // A request ahead in the queue may have verified the same token.
             let verify = move || jwt.cached(&token, clock.unix_time()).unwrap_or_else(|| jwt.verify(&token, clock.unix_time()));
             return self.shared.credentials.verifying.run(verify).await;
@@ -56,7 +58,8 @@ impl Handle {
 
     /// Hashes a new password with a random salt, off the calling thread.
     pub(crate) async fn hash_password(&self, plain: String) -> Result<String, AuthError> {
-        let (random, credentials) = (&self.shared.host.random, &self.shared.credentials);
+        let random = &self.shared.host.random;
+        let credentials = &self.shared.credentials;
         let salt = (u128::from(random.next_u64()) << 64 | u128::from(random.next_u64())).to_le_bytes();
         let cost = credentials.bcrypt_cost;
         credentials.hashing.run(move || password::hash(&plain, cost, salt)).await
@@ -98,7 +101,8 @@ impl Handle {
         match &self.shared.credentials.tokens {
             Tokens::None => Err(AuthError::AuthFailed.into()),
             Tokens::Jwt(jwt) => {
-                let (jwt, clock) = (jwt.clone(), self.shared.host.clock.clone());
+                let jwt = jwt.clone();
+                let clock = self.shared.host.clock.clone();
                 Ok(Some(self.shared.credentials.hashing.run(move || jwt.issue(&caller, clock.unix_time())).await?))
             }
             Tokens::Simple => {

@@ -148,7 +148,8 @@ impl Handle {
             // client.
             self.read_index().await?;
             let times = self.lease_times_as_leader(query.id, query.keys)?;
-            let (ttl, granted_ttl) = (times.remaining_secs, times.granted_secs);
+            let ttl = times.remaining_secs;
+            let granted_ttl = times.granted_secs;
             response.time_to_live =
                 Some(LeaseTimeToLiveResponse { id: query.id, ttl, granted_ttl, keys: times.keys, header: None });
         } else if let Some(change) = request.change {
@@ -159,7 +160,8 @@ impl Handle {
             let (responder, hashed) = oneshot::channel();
             self.shared.inbox.push(Input::Hash(query.revision, responder));
             let hash = hashed.await.unwrap_or(Err(Error::Stopped))?;
-            let (compact_revision, hash_revision) = (hash.compact_revision, hash.revision);
+            let compact_revision = hash.compact_revision;
+            let hash_revision = hash.revision;
             response.hash = Some(HashKvResponse { header: None, hash: hash.hash, compact_revision, hash_revision });
         } else if request.lacks_room {
             self.shared.inbox.push(Input::PeerDiskFull(from));

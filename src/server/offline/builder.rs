@@ -52,8 +52,8 @@ impl LogStart {
         // An empty member started with the same flags has one entry per member, in the same term. If the restored log ended at
         // that index, Raft would take the two states for equal. With a higher index, that member receives a Raft snapshot.
         let index = Index(state.tables.membership.list().len() as u64 + state.revision.unsigned_abs());
-        let (applied, hard_state) =
-            (LogId { term: FIRST_TERM, index }, HardState { term: FIRST_TERM, vote: None, commit: index });
+        let applied = LogId { term: FIRST_TERM, index };
+        let hard_state = HardState { term: FIRST_TERM, vote: None, commit: index };
         LogStart { identity, applied, kept: applied, hard_state, wal_number }
     }
 

@@ -114,7 +114,8 @@ impl StoppedMember {
             return Err(Fault::corrupt(format!("{db} had reached index {lost}, but it and the WAL have gone back in time")));
         }
         if recovery.log.last.index < applied.index {
-            let (dir, last) = (dir.display(), recovery.log.last);
+            let dir = dir.display();
+            let last = recovery.log.last;
             return Err(Fault::corrupt(format!("the WAL in {dir} ends at {last}, before the checkpoint at {applied}")));
         }
         replay.apply_recovered(&mut recovery)?;

@@ -65,7 +65,8 @@ impl CheckpointBuilder {
     /// Completes the checkpoint with `state`, and creates a WAL under `wal_root` for the entries that follow.
     pub fn continue_with_log(mut self, state: InitialState, start: LogStart, wal_root: &Path) -> Result<MemberBuilder, Fault> {
         self.write_state(&state, start.position(start.applied))?;
-        let (db, backend) = (self.path.clone(), self.into_backend()?);
+        let db = self.path.clone();
+        let backend = self.into_backend()?;
         let loaded = LoadedState::load(backend.clone(), state.leases, state.tables, LEASE_CONFIG)?.check_leases()?;
         let mut builder = MemberBuilder {
             start,
@@ -108,8 +109,8 @@ impl MemberBuilder {
         self.write_wal()?;
         let MemberBuilder { start, backend, db, replay, wal, wal_root, committed, .. } = self;
         let expected = committed.expect("the caller has added every committed entry");
-        let (last, has_peers) =
-            (wal.last(), [&expected.tables, &replay.state.tables()].iter().any(|t| t.membership.list().len() > 1));
+        let last = wal.last();
+        let has_peers = [&expected.tables, &replay.state.tables()].iter().any(|t| t.membership.list().len() > 1);
         // One key index at a time.
         drop((replay, wal));
         backend.sync()?;

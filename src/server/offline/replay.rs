@@ -54,7 +54,8 @@ impl Replay {
 
     /// Executes an encoded command outside the log, and returns whether the state machine accepted it.
     pub fn execute_entry(&self, data: Bytes) -> Result<bool, Fault> {
-        let (clock, mut applier) = (BootClock::new(), Applier::default());
+        let clock = BootClock::new();
+        let mut applier = Applier::default();
         Ok(matches!(applier.batch(&self.state, &clock).apply(Request::decode(data)?.0, false)?, Ok(Ok(_))))
     }
 

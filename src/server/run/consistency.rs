@@ -225,7 +225,8 @@ impl ConsistencyCheck {
         if is_initial && !(unreached.is_empty() && waiting.is_empty()) {
             log::warn!(members:% = list(unreached.iter().chain(&waiting)); "initial corruption check skips members that did not respond");
         }
-        let (id, revision) = (core.id(), own.revision);
+        let id = core.id();
+        let revision = own.revision;
         hashes.insert(id, own);
         let corrupt = outliers(&own, &hashes);
         copies.extend(self.shared.repairs.record().is_copy.then_some(id));
@@ -287,14 +288,16 @@ impl ConsistencyCheck {
         self.shared.lifecycle.set_hash_mismatch(Some(mismatch));
         for member in corrupt.iter().filter(|_| self.checks.may_raise_alarm && core.is_leader()) {
             log::error!(member:% = member, revision = revision; "hash mismatch between members: raising the CORRUPT alarm");
-            let (action, alarm) = (AlarmAction::Activate as i32, AlarmType::Corrupt as i32);
+            let action = AlarmAction::Activate as i32;
+            let alarm = AlarmType::Corrupt as i32;
             self.shared.propose_internal(Command::Alarm(AlarmRequest { action, member_id: member.0, alarm }));
         }
     }
 
     /// Lets a converted member serve, fails its startup, or repeats the comparison.
     fn conclude_conversion(&mut self, core: &Core, own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Result<(), Fault> {
-        let (id, revision) = (core.id(), own.revision);
+        let id = core.id();
+        let revision = own.revision;
         match majority_agrees(core.conf(), own, hashes) {
             Some(true) => {
                 log::info!(revision = revision; "hash check after the conversion passed");

@@ -190,7 +190,9 @@ impl Forwarding {
 
     /// Marks the next batch of proposals as sent in the next peer request, and returns their data and ids.
     fn next_batch(&mut self, fence: Option<Term>) -> (Vec<Bytes>, Vec<u64>) {
-        let (mut proposals, mut ids, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut proposals = Vec::new();
+        let mut ids = Vec::new();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some((at, proposal)) = self.waiting.pop_front()
         {
@@ -338,7 +340,8 @@ mod tests {
     fn canceled_proposals_are_dropped() {
         let mut forwarding = Forwarding::default();
         let (responder, client) = futures_channel::oneshot::channel();
-        let (request, at) = (Request::internal(Command::Put(PutRequest::default())), Duration::ZERO);
+        let request = Request::internal(Command::Put(PutRequest::default()));
+        let at = Duration::ZERO;
         forwarding
             .queue_proposal(at, Proposal { id: 1, request, data: Bytes::new(), responder: Some(responder), accepted: None });
         let tick = |forwarding: &mut Forwarding| forwarding.time_out(at, Duration::from_secs(5), |_| Error::Timeout);

@@ -73,7 +73,8 @@ impl LeaderState {
 
     /// Publishes a new term or leader.
     pub fn on_changed(&mut self, leadership: Leadership, core: &Core) {
-        let (status, term) = (&self.shared.raft, leadership.term.0);
+        let status = &self.shared.raft;
+        let term = leadership.term.0;
         // etcd's log texts.
         match (leadership.leader, status.leader()) {
             (Some(leader), _) => log::info!("elected leader {leader} at term {term}"),
@@ -161,7 +162,8 @@ impl LeaderState {
 
     /// Returns a function that maps the start time of a timed-out request to etcd's error for it.
     pub fn timeout_cause(&self, core: &Core, contacts: &Contacts) -> impl Fn(Duration) -> Error + use<> {
-        let (leader_since, leader) = (self.leader_since, core.leader());
+        let leader_since = self.leader_since;
+        let leader = core.leader();
         let is_connected = leader.is_none_or(|leader| leader == core.id() || contacts.is_active(leader));
         move |at| match leader {
             Some(_) if leader_since.is_some_and(|since| at < since) => Error::TimeoutLeaderFailed,

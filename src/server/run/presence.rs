@@ -126,7 +126,8 @@ impl Presence {
         let members = self.shared.state.members();
         let own = members.get(core.id());
         let is_published = own.is_some_and(|own| own.name == settings.name && own.client_urls == settings.client_urls);
-        let (is_member, has_version) = (own.is_some(), members.cluster_version().is_some());
+        let is_member = own.is_some();
+        let has_version = members.cluster_version().is_some();
         drop(members);
         if is_published && has_version {
             // A leader can serve only after it has applied its first entry.

@@ -99,7 +99,8 @@ impl Proposals {
     /// because it may be wrong under another leader: a lease that expired here may have been renewed there.
     pub fn propose_as_leader(&mut self, core: &mut Core, applied: Index, command: Command) {
         let relaxed = self.is_relaxed(&command, applied, core);
-        let (request_id, at) = (self.shared.request_ids.next(), self.shared.host.clock.now());
+        let request_id = self.shared.request_ids.next();
+        let at = self.shared.host.clock.now();
         match core.propose(EntryKind::Normal, Request::internal(command).encode(request_id)) {
             Ok(id) => {
                 if relaxed {

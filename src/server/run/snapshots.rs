@@ -153,7 +153,8 @@ impl OutgoingSnapshots {
     /// Drops applied entries from the in-memory Raft log, except those needed by an active follower
     /// that is not too far behind. Any other follower will get a snapshot.
     pub fn compact_log(&mut self, core: &mut Core, applied: Index, contacts: &Contacts, settings: &Settings, shared: &Shared) {
-        let (conf, base) = (core.conf(), core.base().index);
+        let conf = core.conf();
+        let base = core.base().index;
         if conf.voters.len() + conf.learners.len() == 1 {
             // There is no follower to send entries to, and recovery reads them from the WAL.
             return core.compact(applied);

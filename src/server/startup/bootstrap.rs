@@ -272,7 +272,8 @@ mod tests {
 
     fn cluster(of: &Origin, started: &[u64], removed: &[u64]) -> ClusterState {
         let members = of.members.iter().map(pb::Member::from).collect();
-        let (started, removed) = (started.to_vec(), removed.to_vec());
+        let started = started.to_vec();
+        let removed = removed.to_vec();
         ClusterState { cluster_id: of.identity.cluster_id, members, started, removed, ..ClusterState::default() }
     }
 

@@ -88,7 +88,8 @@ impl DataDir {
         disk.create_dir(&self.wal).map_err(|e| Fault::io("create", &self.wal, &e))?;
         let mode = fs::metadata(&self.root).map_err(|e| Fault::io("stat", &self.root, &e))?.permissions().mode();
         if mode & 0o077 != 0 {
-            let (path, mode) = (self.root.display(), format!("{:o}", mode & 0o777));
+            let path = self.root.display();
+            let mode = format!("{:o}", mode & 0o777);
             log::warn!(path:% = path, mode:% = mode; "other users can access the data directory: it should be 0700");
         }
         Ok(())
@@ -116,8 +117,8 @@ impl DataDir {
 
     /// Logs how writes reach the disk. `wal_number` selects the WAL in use.
     pub(super) fn log_write_path(&self, wal_number: u64) {
-        let (wal, checkpoint) =
-            (WritePath::of(&wal_dir(&self.wal, wal_number), is_store_file), WritePath::of(&self.snap, is_store_file));
+        let wal = WritePath::of(&wal_dir(&self.wal, wal_number), is_store_file);
+        let checkpoint = WritePath::of(&self.snap, is_store_file);
         log::info!(
             "wal-io" = if wal.is_direct { "direct" } else { "buffered" },
             "wal-file-system" = wal.file_system,

@@ -375,7 +375,8 @@ mod tests {
 
     #[test]
     fn promotion_and_removal_are_final() {
-        let (a, b) = (started("http://a:1"), learner("http://b:1"));
+        let a = started("http://a:1");
+        let b = learner("http://b:1");
         let mut membership = Membership::of([a.clone(), b.clone()], [], None);
         assert_eq!(membership.change(Change::Promote(a.id)), Err(Error::MemberNotLearner));
         assert_eq!(membership.change(Change::Remove(a.id)), Err(Error::MemberNotEnoughStarted), "no voter would remain");
@@ -392,7 +393,9 @@ mod tests {
     #[test]
     fn change_requires_a_started_quorum() {
         let of = |members: &[Member]| Membership::of(members.iter().cloned(), [], None);
-        let (a, b, c) = (started("a"), started("b"), started("c"));
+        let a = started("a");
+        let b = started("b");
+        let c = started("c");
         let not_yet = |url| member(url);
         let add = Change::Add(not_yet("d"));
         let refused = Err(Error::MemberNotEnoughStarted);

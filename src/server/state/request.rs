@@ -112,7 +112,8 @@ impl Request {
 
     fn append_header(&self, id: u64, command_len: usize, write_command: impl FnOnce(&mut BytesMut)) -> Bytes {
         // The name is written separately, because the generated message would need a copy of it.
-        let (name, auth_revision) = (self.caller.name(), self.caller.revision());
+        let name = self.caller.name();
+        let auth_revision = self.caller.revision();
         let header = RequestHeader { id, username: String::new(), auth_revision, requires_root: self.requires_root };
         let header_len = header.encoded_len() + if name.is_empty() { 0 } else { field_len(USERNAME, name.len()) };
         let mut data = BytesMut::with_capacity(command_len + field_len(HEADER, header_len));

@@ -108,7 +108,8 @@ impl Position {
         if self.kept == self.applied {
             return Ok(());
         }
-        let (index, term) = (self.kept.index.0.to_be_bytes(), self.kept.term.0.to_be_bytes());
+        let index = self.kept.index.0.to_be_bytes();
+        let term = self.kept.term.0.to_be_bytes();
         put(Table::Meta, META_KEPT, &[index, term].concat())
     }
 }
@@ -136,7 +137,8 @@ impl Stored {
                 .filter(|kept| *kept < applied)
                 .ok_or_else(|| Fault::corrupt("the checkpoint is corrupt: its WAL retention point is invalid"))?,
         };
-        let (leases, tables) = (read_leases(&reader)?, Tables::read(&mut reader)?);
+        let leases = read_leases(&reader)?;
+        let tables = Tables::read(&mut reader)?;
         if tables.auth.is_used() != (format == FORMAT_WITH_AUTH) {
             // Starting without the lost users would let everyone in.
             return Err(Fault::corrupt("the checkpoint is corrupt: its auth state does not match its format"));

@@ -63,7 +63,8 @@ impl RelaxedPolicy {
 
     /// A range is relaxed if it lies within one prefix. An end of `\0` means that it is unbounded.
     fn allows_deletion(&self, delete: &DeleteRangeRequest) -> bool {
-        let (key, end) = (&delete.key[..], &delete.range_end[..]);
+        let key = &delete.key[..];
+        let end = &delete.range_end[..];
         let within = |prefix: &&Bytes| key.starts_with(prefix) && end_of(prefix).is_some_and(|bound| end <= &bound[..]);
         match end {
             [] => self.allows_key(key),

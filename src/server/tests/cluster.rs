@@ -34,11 +34,13 @@ fn leader_first(mut servers: Vec<Server>) -> Vec<Server> {
 
 #[test]
 fn writes_are_visible_on_all_members() {
-    let (net, boards) = (Arc::new(Net::default()), three(&[]));
+    let net = Arc::new(Net::default());
+    let boards = three(&[]);
     let servers = start_all(&boards, &net);
     let handles = handles(&servers);
     for (n, writer) in handles.iter().enumerate() {
-        let (key, value) = (format!("k{n}"), format!("v{n}"));
+        let key = format!("k{n}");
+        let value = format!("v{n}");
         put(writer, &key, &value).unwrap();
         for reader in &handles {
             assert_eq!(get(reader, &key).as_ref(), Some(&value), "written at {n}");
@@ -67,9 +69,11 @@ fn board_of<'b>(boards: &'b [Board], server: &Server) -> &'b Board {
 
 #[test]
 fn leases_work_through_any_member() {
-    let (net, boards) = (Arc::new(Net::default()), three(&[]));
+    let net = Arc::new(Net::default());
+    let boards = three(&[]);
     let servers = leader_first(start_all(&boards, &net));
-    let (leader, follower) = (servers[0].handle(), servers[1].handle());
+    let leader = servers[0].handle();
+    let follower = servers[1].handle();
     let (lease, _) = block_on(follower.lease_grant(LeaseGrantRequest { id: 0, ttl: 100 })).unwrap();
     block_on(follower.put(put_request("leased", "x", lease.id))).unwrap();
     for handle in [&leader, &follower] {
@@ -92,9 +96,11 @@ fn leases_work_through_any_member() {
 
 #[test]
 fn requests_survive_a_partitioned_leader() {
-    let (net, boards) = (Arc::new(Net::default()), three(&[]));
+    let net = Arc::new(Net::default());
+    let boards = three(&[]);
     let servers = leader_first(start_all(&boards, &net));
-    let (old, other) = (servers[0].handle(), servers[1].handle());
+    let old = servers[0].handle();
+    let other = servers[1].handle();
     net.cut_off(old.member_id());
     std::thread::scope(|scope| {
         let stuck = scope.spawn(|| put(&old, "stuck", "1"));
@@ -124,7 +130,8 @@ fn until(what: &str, holds: &dyn Fn() -> bool) {
 /// One full disk out of three does not stop writes, even if it is the leader's.
 #[test]
 fn writes_need_disk_space_on_a_quorum() {
-    let (net, boards) = (Arc::new(Net::default()), three(&[]));
+    let net = Arc::new(Net::default());
+    let boards = three(&[]);
     let servers = leader_first(start_all(&boards, &net));
     let handles = handles(&servers);
     let set_free = |which: &[usize], free: u64| {
@@ -153,7 +160,8 @@ fn writes_need_disk_space_on_a_quorum() {
 /// Otherwise the WAL alone could keep a small disk full, and no later write would displace its entries.
 #[test]
 fn full_disk_frees_the_entries_kept_for_followers() {
-    let (net, boards) = (Arc::new(Net::default()), three(&[]));
+    let net = Arc::new(Net::default());
+    let boards = three(&[]);
     let servers = leader_first(start_all(&boards, &net));
     let value = "x".repeat(120 << 10);
     for _ in 0..200 {
@@ -198,9 +206,11 @@ fn events(stream: &mut WatchStream, upto: i64) -> Vec<i64> {
 
 #[test]
 fn lagging_member_gets_a_snapshot() {
-    let (net, boards) = (Arc::new(Net::default()), three(&["--snapshot-catchup-entries=5"]));
+    let net = Arc::new(Net::default());
+    let boards = three(&["--snapshot-catchup-entries=5"]);
     let servers = leader_first(start_all(&boards, &net));
-    let (leader, late) = (servers[0].handle(), servers[2].handle());
+    let leader = servers[0].handle();
+    let late = servers[2].handle();
     let (lease, _) = block_on(leader.lease_grant(LeaseGrantRequest { id: 0, ttl: 1000 })).unwrap();
     block_on(leader.put(put_request("leased", "x", lease.id))).unwrap();
     let before = put(&late, "before", "1").unwrap();
@@ -232,9 +242,11 @@ fn lagging_member_gets_a_snapshot() {
 
 #[test]
 fn compacted_snapshot_cancels_a_lagging_watch() {
-    let (net, boards) = (Arc::new(Net::default()), three(&["--snapshot-catchup-entries=5"]));
+    let net = Arc::new(Net::default());
+    let boards = three(&["--snapshot-catchup-entries=5"]);
     let servers = leader_first(start_all(&boards, &net));
-    let (leader, late) = (servers[0].handle(), servers[2].handle());
+    let leader = servers[0].handle();
+    let late = servers[2].handle();
     put(&late, "before", "1").unwrap();
     let mut watch = late.open_watch_stream();
     watch.create(&NewWatch { key: "k".into(), ..NewWatch::default() });
@@ -257,7 +269,8 @@ fn compacted_snapshot_cancels_a_lagging_watch() {
 
 #[test]
 fn members_are_added_promoted_and_removed() {
-    let (net, a) = (Arc::new(Net::default()), Board::new("a", &["a"], "new", &["--strict-reconfig-check=false"]));
+    let net = Arc::new(Net::default());
+    let a = Board::new("a", &["a"], "new", &["--strict-reconfig-check=false"]);
     let first = a.start(&net).unwrap();
     let handle = first.handle();
     put(&handle, "k", "v").unwrap();
@@ -305,7 +318,8 @@ fn members_are_added_promoted_and_removed() {
 /// An empty checkpoint would have no members, and the next start would reject it as corrupt.
 #[test]
 fn empty_member_can_be_defragmented() {
-    let (net, a) = (Arc::new(Net::default()), Board::new("a", &["a"], "new", &["--strict-reconfig-check=false"]));
+    let net = Arc::new(Net::default());
+    let a = Board::new("a", &["a"], "new", &["--strict-reconfig-check=false"]);
     let first = a.start(&net).unwrap();
     put(&first.handle(), "k", "v").unwrap();
     let (learner, _) = block_on(first.handle().member_add(vec![url("b")], true)).unwrap();
@@ -322,7 +336,8 @@ fn empty_member_can_be_defragmented() {
 
 #[test]
 fn force_new_cluster_keeps_the_data() {
-    let (net, mut boards) = (Arc::new(Net::default()), three(&[]));
+    let net = Arc::new(Net::default());
+    let mut boards = three(&[]);
     let servers = start_all(&boards, &net);
     put(&servers[0].handle(), "k", "v").unwrap();
     servers.iter().for_each(|server| block_on(server.handle().read_index()).unwrap());
@@ -344,7 +359,8 @@ fn force_new_cluster_handles_an_uncommitted_removal() {
         let net = Arc::new(Net::default());
         let boards = ["a", "b"].map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
         let servers = leader_first(start_all(&boards, &net));
-        let (leader, other) = (servers[0].handle(), servers[1].handle());
+        let leader = servers[0].handle();
+        let other = servers[1].handle();
         put(&leader, "k", "v").unwrap();
         block_on(other.read_index()).unwrap();
         let left = &servers[usize::from(removes_itself)];
@@ -373,7 +389,8 @@ fn force_new_cluster_handles_an_uncommitted_removal() {
 /// Its flags name no peer to ask, so it bootstraps again. It exits when an old peer contacts it.
 #[test]
 fn founding_member_exits_after_losing_its_disk() {
-    let (net, a) = (Arc::new(Net::default()), Board::new("a", &["a"], "new", &["--strict-reconfig-check=false"]));
+    let net = Arc::new(Net::default());
+    let a = Board::new("a", &["a"], "new", &["--strict-reconfig-check=false"]);
     let first = a.start(&net).unwrap();
     block_on(first.handle().member_add(vec![url("b")], false)).unwrap();
     let second = Board::new("b", &["a", "b"], "existing", &[]).start(&net).unwrap();
@@ -398,7 +415,8 @@ fn once_healthy<T>(change: impl Fn() -> Result<T, Error>) -> T {
 /// Followers do not exchange messages, so a new leader starts without any active contact.
 #[test]
 fn leader_can_be_removed_under_strict_checks() {
-    let (net, boards) = (Arc::new(Net::default()), three(&[]));
+    let net = Arc::new(Net::default());
+    let boards = three(&[]);
     let mut servers = leader_first(start_all(&boards, &net));
     let leader = servers.remove(0);
     let (added, _) = once_healthy(|| block_on(leader.handle().member_add(vec![url("d")], true)));
@@ -418,7 +436,8 @@ fn acknowledging_member_counts_as_started() {
     let net = Arc::new(Net::default());
     let boards = ["a", "b"].map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
     let servers = leader_first(start_all(&boards, &net));
-    let (leader, other) = (servers[0].handle(), servers[1].handle());
+    let leader = servers[0].handle();
+    let other = servers[1].handle();
     let (added, _) = block_on(leader.member_add(vec![url("c")], false)).unwrap();
     net.mute(added.id);
     let join = || Board::new("c", &["a", "b", "c"], "existing", &[]).start(&net);
@@ -441,7 +460,8 @@ fn leader_transfers_before_removing_itself() {
     let net = Arc::new(Net::default());
     let boards = ["a", "b"].map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
     let mut servers = leader_first(start_all(&boards, &net));
-    let (leader, other) = (servers.remove(0), servers.remove(0));
+    let leader = servers.remove(0);
+    let other = servers.remove(0);
     let members = block_on(leader.handle().member_remove(leader.handle().member_id())).unwrap();
     assert_eq!(members.iter().map(|member| member.id).collect::<Vec<_>>(), [other.handle().member_id()]);
     // The remaining member knows immediately that it is the only one.

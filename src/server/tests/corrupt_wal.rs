@@ -49,9 +49,11 @@ fn sample(seed: u64, flags: &[&str]) -> Sample {
             block_on(handle.defragment()).unwrap();
         }
     }
-    let (revision, rows) = (handle.revision(), rows(&handle, &everything(0)).unwrap());
+    let revision = handle.revision();
+    let rows = rows(&handle, &everything(0)).unwrap();
     // Capture the files before the shutdown, which writes a checkpoint.
-    let (db, wal) = (fs::read(rig.db()).unwrap(), files(&rig));
+    let db = fs::read(rig.db()).unwrap();
+    let wal = files(&rig);
     drop(handle);
     stop(server);
     Sample { rig, db, wal, revision, rows }
@@ -97,7 +99,9 @@ fn corrupt_every(step: usize) {
     let sample = sample(1, &[]);
     let segments = sample.segments();
     assert!(segments.len() >= 4, "{segments:?}");
-    let (mut whole, mut torn, mut refused) = (0, 0, 0);
+    let mut whole = 0;
+    let mut torn = 0;
+    let mut refused = 0;
     for (n, path) in segments.iter().enumerate() {
         let newest = n + 1 == segments.len();
         for at in (n..sample.wal[path].len()).step_by(step) {
@@ -164,7 +168,8 @@ fn missing_or_misplaced_segments_are_rejected() {
         wal
     };
     for n in needed {
-        let (path, bytes) = (&segments[n], &sample.wal[&segments[n]]);
+        let path = &segments[n];
+        let bytes = &sample.wal[&segments[n]];
         let name = path.display();
         sample.refused(&changed(&|wal| drop(wal.remove(path))), &format!("{name} is missing"));
         sample.refused(&changed(&|wal| drop(wal.insert(path.clone(), Vec::new()))), &format!("{name} is empty"));

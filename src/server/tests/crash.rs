@@ -112,7 +112,8 @@ impl Model {
             15 => match self.lease(random) {
                 None => Box::pin(async { Done::Nothing }),
                 Some(id) => {
-                    let (key, value) = (format!("leased-by-{id}"), self.value(random));
+                    let key = format!("leased-by-{id}");
+                    let value = self.value(random);
                     let request = put_request(&key, &value, id);
                     Box::pin(async move {
                         let result = handle.put(request).await.map(|r| r.header.unwrap().revision);
@@ -121,7 +122,8 @@ impl Model {
                 }
             },
             16 => {
-                let (revision, physical) = (handle.revision() - random.below(20).cast_signed(), random.below(4) == 0);
+                let revision = handle.revision() - random.below(20).cast_signed();
+                let physical = random.below(4) == 0;
                 self.compaction_requested = self.compaction_requested.max(revision);
                 Box::pin(async move { Done::Compacted(revision, handle.compact(CompactionRequest { revision, physical }).await) })
             }

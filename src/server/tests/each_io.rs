@@ -295,7 +295,8 @@ fn run(reference: &Reference, injected: Injected, point: u64, tally: &mut Tally)
         Injected::Full => rig.disk.fill_up_after(point, 2),
         _ => rig.disk.crash_after(point),
     }
-    let (mut completed, mut reached) = (0, true);
+    let mut completed = 0;
+    let mut reached = true;
     match rig.start() {
         Ok(server) => {
             completed = run_steps(&rig, &server, steps, 0);

@@ -146,7 +146,8 @@ fn memory_limit_rejects_only_growth() {
 /// order.
 #[test]
 fn repeated_restores_never_reuse_revisions() {
-    let (dir, backups) = (tempfile::tempdir().unwrap(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let dir = tempfile::tempdir().unwrap();
+    let backups = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let copy = |from: &std::path::Path, to: &std::path::Path| {
         let _ = std::fs::remove_dir_all(to.join("member"));
         let copied = std::process::Command::new("cp").arg("-a").arg(from.join("member")).arg(to).status().unwrap();

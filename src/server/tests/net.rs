@@ -106,9 +106,11 @@ impl PeerIo for Links {
     }
 
     fn send_snapshot(&mut self, message: Message, mut snapshot: Box<SnapshotReader>) {
-        let (own, peer) = (self.own.clone(), self.net.reach(message.from, message.to));
+        let own = self.own.clone();
+        let peer = self.net.reach(message.from, message.to);
         thread::spawn(move || {
-            let (to, mut delivered) = (message.to, false);
+            let to = message.to;
+            let mut delivered = false;
             if let Some(peer) = peer
                 && let Ok(mut incoming) = peer.receive_snapshot(&message)
             {

@@ -52,7 +52,8 @@ fn event_is_published_before_the_response() {
 
 #[test]
 fn wal_older_than_the_checkpoint_is_rejected() {
-    let (dir, older) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let older = tempfile::tempdir().unwrap();
     let wal = dir.path().join("member/wal");
     let server = start(dir.path(), &[]);
     put(&server.handle(), "a", "1").unwrap();
@@ -69,7 +70,8 @@ fn wal_older_than_the_checkpoint_is_rejected() {
 
 #[test]
 fn wal_of_another_cluster_is_rejected() {
-    let (ours, others) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let ours = tempfile::tempdir().unwrap();
+    let others = tempfile::tempdir().unwrap();
     for (dir, flags) in [(&ours, &[][..]), (&others, &["--initial-cluster-token=other"][..])] {
         let server = start(dir.path(), flags);
         put(&server.handle(), "a", "1").unwrap();

@@ -69,7 +69,8 @@ fn must_relist(handle: &Handle, start_revision: i64) -> bool {
 fn power_cut_reuses_no_revision_and_makes_watchers_relist() {
     let mut lossy_cuts = 0;
     for seed in 0..8 {
-        let (rig, random) = (flash(seed, [4096, 16384][seed as usize / 4]), SimRandom::new(seed));
+        let rig = flash(seed, [4096, 16384][seed as usize / 4]);
+        let random = SimRandom::new(seed);
         let mut server = rig.start().unwrap();
         for _ in 0..5 {
             let (acknowledged, seen) = write_until_crash(&rig, server, &random);
@@ -146,7 +147,8 @@ fn default_needs_no_checkpoint_in_an_idle_hour() {
 #[test]
 fn kill_and_clean_shutdown_skip_nothing() {
     for seed in 0..4 {
-        let (rig, random) = (flash(seed, 16384), SimRandom::new(seed));
+        let rig = flash(seed, 16384);
+        let random = SimRandom::new(seed);
         let (acknowledged, seen) = write_until_crash(&rig, rig.start().unwrap(), &random);
         rig.disk.kill();
         let server = rig.start().unwrap();
@@ -181,7 +183,8 @@ fn cluster_member_that_lost_a_synced_frame_does_not_start() {
 #[test]
 fn page_size_loses_nothing_and_can_be_switched() {
     for seed in 0..4 {
-        let (mut rig, random) = (flash(seed, 16384), SimRandom::new(seed));
+        let mut rig = flash(seed, 16384);
+        let random = SimRandom::new(seed);
         for paged in [false, true, true, false, true] {
             rig.set_flags(if paged { &[PAGED] } else { &[] });
             let (acknowledged, seen) = write_until_crash(&rig, rig.start().unwrap(), &random);

@@ -528,7 +528,8 @@ fn run(seed: u64, point: u64, killed: bool, tally: &mut Tally) -> bool {
     }
     let mut model = Model { states: vec![Observed::default()], tally: std::mem::take(tally), ..Model::default() };
     let mut in_flight = None;
-    let (mut reached, mut all) = (false, false);
+    let mut reached = false;
+    let mut all = false;
     rig.disk.crash_after(point);
     for restart in 0..4 {
         let server = loop {

@@ -109,7 +109,8 @@ fn wrong_segment_length_is_rejected() {
 #[test]
 fn bit_flip_is_torn_tail_rejected_or_harmless() {
     let Sample { disk, entries, frames } = sample();
-    let (mut refused, mut torn) = (0, 0);
+    let mut refused = 0;
+    let mut torn = 0;
     let last_frame = frames[frames.len() - 2].0..frames[frames.len() - 1].0;
     for sequence in 1..=4 {
         let used = used(&disk.bytes(&segment(sequence)));

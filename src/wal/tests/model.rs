@@ -66,7 +66,8 @@ impl Scenario {
                 Ok(true) => Wal::open(&host, dir(), Some(IDENTITY), Index(self.checkpoint), self.options),
                 Ok(false) if self.model.last() == 0 => {
                     Wal::create(&host, dir(), IDENTITY, LogId::default(), self.options).map(|wal| {
-                        let (last, hard_state) = (wal.last(), wal.hard_state());
+                        let last = wal.last();
+                        let hard_state = wal.hard_state();
                         (
                             wal,
                             Recovered { identity: IDENTITY, hard_state, last, entries: Vec::new(), torn: None, may_have_lost: 0 },

@@ -30,7 +30,8 @@ struct Card {
 
 impl Card {
     fn new(seed: u64, page_bytes: u32, max_unsynced: u32) -> Card {
-        let (disk, random) = (SimDisk::new(seed), SimRandom::new(seed));
+        let disk = SimDisk::new(seed);
+        let random = SimRandom::new(seed);
         let size = if page_bytes > 0 { page_bytes as usize } else { [4096, 16384][random.below(2) as usize] };
         disk.set_flash_pages(Some(FlashPages { size, shift: random.below(size as u64 / 4096) as usize * 4096 }));
         let options = Options { segment_bytes: 128 << 10, buffer_bytes: 8192, max_unsynced, ..SMALL };
@@ -39,7 +40,8 @@ impl Card {
         crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
         wal.start_running(BootMarker::new(std::sync::Arc::new(disk.clone()), Path::new(MARKER_DIR), false)).unwrap();
         let checkpoint = Checkpointed { identity: Some(IDENTITY), kept: Index(0), applied: LogId::default() };
-        let (entries, in_flight) = (Vec::new(), Vec::new());
+        let entries = Vec::new();
+        let in_flight = Vec::new();
         Card {
             disk,
             random,
@@ -106,7 +108,8 @@ impl Card {
 
     /// Checks that only a suffix is lost, and only where the format allows it and recovery says so.
     fn check(&mut self, Recovery { log, base, is_tail_suspect, .. }: &Recovery) {
-        let (last, acknowledged) = (log.last.index.0 as usize, self.entries.len());
+        let last = log.last.index.0 as usize;
+        let acknowledged = self.entries.len();
         assert!(self.was_cut || !is_tail_suspect, "a kill makes the tail suspect");
         assert!(last >= acknowledged || *is_tail_suspect, "entries after {last} are lost silently");
         assert!(last >= self.skipped_at && log.last.index >= self.checkpoint.applied.index, "{last} is too early");

@@ -36,7 +36,8 @@ fn relaxed_frames_share_sectors_and_sync() {
     let (host, disk) = sim::host(1);
     let mut wal = create(&host, RELAXED);
     strict(&mut wal, 1, 10);
-    let (before, start) = (disk.counts(), wal.current.end);
+    let before = disk.counts();
+    let start = wal.current.end;
     assert_eq!(start, 2 * SECTOR as u64);
     for index in 2..=11 {
         relaxed(&mut wal, index, 100);
@@ -167,7 +168,8 @@ fn assert_truncated_at_tear(sample: &Unsynced, torn: Vec<u8>, case: &str) {
 fn run_is_truncated_at_first_lost_sector() {
     for fill in [0, 0xa5] {
         let sample = unsynced(fill);
-        let (from, to) = (sample.frames[0] / SECTOR, sample.frames.last().unwrap().div_ceil(SECTOR));
+        let from = sample.frames[0] / SECTOR;
+        let to = sample.frames.last().unwrap().div_ceil(SECTOR);
         assert_eq!(to - from, 6);
         for kept in 0..1_u32 << (to - from) {
             let mut torn = sample.synced.clone();
@@ -182,7 +184,8 @@ fn run_is_truncated_at_first_lost_sector() {
 
 #[test]
 fn run_is_truncated_at_first_torn_sector() {
-    let (random, sample) = (SimRandom::new(3), unsynced(0x77));
+    let random = SimRandom::new(3);
+    let sample = unsynced(0x77);
     for case in 0..3000 {
         let mut torn = sample.synced.clone();
         for sector in sample.frames[0] / SECTOR..sample.frames.last().unwrap().div_ceil(SECTOR) {
@@ -244,7 +247,8 @@ fn runs() -> Runs {
 fn bit_flip_in_synced_run_is_rejected_or_harmless() {
     let Runs { disk, synced, end } = runs();
     let whole = reopen(&disk.fork()).unwrap().1.entries;
-    let (mut refused, mut harmless) = (0, 0);
+    let mut refused = 0;
+    let mut harmless = 0;
     for bit in 0..end * 8 {
         let copy = disk.fork();
         copy.flip(&segment(1), bit);
@@ -349,7 +353,8 @@ fn only_newest_segment_is_unsynced() {
     for seed in 0..100 {
         let (host, disk) = sim::host(seed);
         let mut wal = create(&host, Options { segment_bytes: 8 * SECTOR as u64, ..RELAXED });
-        let (mut durable, mut index) = (0, 0);
+        let mut durable = 0;
+        let mut index = 0;
         // Even seeds cut the power right after a rotation.
         while index < 10 + seed % 30 || (seed % 2 == 0 && !wal.is_synced()) {
             index += 1;

@@ -140,7 +140,8 @@ impl Worker {
             Some(in_flight) => in_flight,
             None => {
                 let mut state = self.shared.lock();
-                let (closing, sync) = (state.closing, std::mem::take(&mut state.sync));
+                let closing = state.closing;
+                let sync = std::mem::take(&mut state.sync);
                 let rotate = std::mem::take(&mut state.rotate);
                 let sequence = state.queue.sequence;
                 let queue = std::mem::replace(&mut state.queue, Queue { sequence, ..Queue::default() });
@@ -209,7 +210,8 @@ impl Worker {
     fn maintain_files(&mut self) -> Result<(), Fault> {
         let mut state = self.shared.lock();
         state.changed = false;
-        let (release, done) = (state.release, state.done.take());
+        let release = state.release;
+        let done = state.done.take();
         drop(state);
         self.wal.release(release);
         if let Some(done) = done {

@@ -156,7 +156,9 @@ impl Pair<Instance> {
 
     /// Runs the load on both servers concurrently.
     fn measure_together(&mut self, load: impl Fn(&Server) -> u64 + Sync) -> Pair<Wear> {
-        let (ours, etcd, load) = (&mut self.ours, &mut self.etcd, &load);
+        let ours = &mut self.ours;
+        let etcd = &mut self.etcd;
+        let load = &load;
         std::thread::scope(|scope| {
             let other = scope.spawn(|| etcd.measure(load));
             let ours = ours.measure(load);

@@ -171,14 +171,16 @@ fn puts_and_ranges(server: &Server, keys: Keys, value: usize, puts: LoadSpec, ra
 }
 
 fn values(server: &mut Server, size: u64) -> Figures {
-    let (keys, value) = (Keys::at_random(1000), size as usize);
+    let keys = Keys::at_random(1000);
+    let value = size as usize;
     fill_for(server.addr(), &Workload::Range { keys, value, serializable: false });
     let divisor = 1 + size / 4096;
     puts_and_ranges(server, keys, value, spec(100, 30_000 / divisor), spec(100, 60_000 / divisor))
 }
 
 fn clients(server: &mut Server, clients: u64) -> Figures {
-    let (keys, value) = (Keys::at_random(1000), 256);
+    let keys = Keys::at_random(1000);
+    let value = 256;
     fill_for(server.addr(), &Workload::Range { keys, value, serializable: false });
     let clients = clients as usize;
     puts_and_ranges(
@@ -191,7 +193,8 @@ fn clients(server: &mut Server, clients: u64) -> Figures {
 }
 
 fn keys(server: &mut Server, count: u64) -> Figures {
-    let (keys, value) = (Keys::at_random(count), 256);
+    let keys = Keys::at_random(count);
+    let value = 256;
     fill_for(server.addr(), &Workload::Range { keys, value, serializable: false });
     let puts = 30_000;
     let mut figures = puts_and_ranges(server, keys, value, spec(100, puts), spec(100, 60_000));
@@ -212,7 +215,8 @@ fn watchers(server: &mut Server, count: u64) -> Figures {
     };
     let (mut watchers, _) = Watchers::create(server.addr(), watches).expect("create the watches");
     let memory = idle_memory(server);
-    let (keys, value) = (Keys::at_random(1000), 256);
+    let keys = Keys::at_random(1000);
+    let value = 256;
     fill(server.addr(), &Workload::Put { keys: Keys { random: false, ..keys }, value }, keys.space);
     let mut figures = puts_and_ranges(server, keys, value, spec(100, 30_000), spec(100, 60_000));
     let puts = Puts { connections: 1, clients: 10, total: (1_000_000 / count).clamp(100, 5000), rate: None, value: 32 };

@@ -43,7 +43,8 @@ pub fn draw(path: &Path, title: &str, panels: &[Panel]) -> Result<(), Box<dyn Er
 impl Panel {
     fn draw(&self, area: &DrawingArea<SVGBackend<'_>, Shift>) -> Result<(), Box<dyn Error>> {
         let points = || self.curves.iter().flat_map(|curve| &curve.points);
-        let (x, y) = (extent(points().map(|point| point.0)), extent(points().map(|point| point.1)));
+        let x = extent(points().map(|point| point.0));
+        let y = extent(points().map(|point| point.1));
         // plotters labels a logarithmic axis from its first power of ten, so the axis must include one
         // at the bottom. The extra height leaves space for the legend.
         let y = 0.99 * 10_f64.powf(y.start.log10().floor())..y.end * 3.0;

@@ -117,6 +117,8 @@ fn markdown(header: &[&str], text_columns: usize, rows: &[Vec<String>]) -> Strin
 /// A sentence that says which build was measured, where and how often.
 fn provenance(benchmark: &str, machine: &BTreeMap<String, String>, rounds: usize) -> Option<String> {
     let rounds = if rounds == 1 { "one round".to_owned() } else { format!("medians of {rounds} rounds") };
-    let (build, commit, cpu) = (machine.get("build")?, machine.get("commit")?, machine.get("cpu")?);
+    let build = machine.get("build")?;
+    let commit = machine.get("commit")?;
+    let cpu = machine.get("cpu")?;
     Some(format!("`{benchmark}`: {build} build at commit {commit}, {rounds}; {cpu}.\n"))
 }

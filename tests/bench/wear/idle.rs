@@ -92,7 +92,8 @@ pub fn play(server: &Server, nodes: usize, length: Duration) {
         let client = server.client();
         scope.spawn(move || every(10.0, 2.0, &mut || read_service(&client)));
         let client = server.client();
-        let (mut compactions, mut seen) = (0, 0_i64);
+        let mut compactions = 0;
+        let mut seen = 0_i64;
         scope.spawn(move || {
             every(COMPACTION, 1.5, &mut || {
                 let guard = cmp(COMPACTION_LOCK, CompareResult::Equal, TargetUnion::Version(compactions));

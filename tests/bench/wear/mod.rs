@@ -104,7 +104,8 @@ impl Setup {
 
 /// Runs the `wear` benchmark.
 pub fn run() -> Missed {
-    let (length, nodes) = (minutes(), env_number("NODES").unwrap_or(0));
+    let length = minutes();
+    let nodes = env_number("NODES").unwrap_or(0);
     // Each server has about 70 connections.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit on open files");
@@ -251,7 +252,9 @@ impl Instance {
             let backups = BACKUPS_PER_DAY * (of(running) - of(before_backup)) as f64;
             per_day(of(end) - of(start), of(stopped) - of(running), took) + backups
         };
-        let (bytes, flushes, pages) = (daily(|all| all.bytes), daily(|all| all.flushes), daily(|all| all.pages));
+        let bytes = daily(|all| all.bytes);
+        let flushes = daily(|all| all.flushes);
+        let pages = daily(|all| all.pages);
         [
             ("gb_per_day", bytes / 1e9),
             ("flushes_per_minute", flushes / (24.0 * 60.0)),

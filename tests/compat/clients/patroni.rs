@@ -32,7 +32,8 @@ fn postgres_bin() -> PathBuf {
 /// A directory with a copy of Patroni, since `nobody` may be unable to reach the original.
 fn home() -> TempDir {
     let home = tempfile::tempdir().unwrap();
-    let (from, to) = (installed("python"), home.path().join("python"));
+    let from = installed("python");
+    let to = home.path().join("python");
     run(Path::new("cp"), &["-r", from.to_str().unwrap(), to.to_str().unwrap()]).success();
     if geteuid().is_root() {
         chown(home.path(), Some(NOBODY), Some(NOBODY)).unwrap();
@@ -52,7 +53,8 @@ impl<'a> Node<'a> {
     /// Writes the configuration of a node that keeps its keys under `namespace`.
     fn configure(home: &'a Path, name: &'static str, namespace: &str, cluster: &Cluster) -> Node<'a> {
         let node = Node { home, name, port: free_port(), patroni: None };
-        let (address, api) = (format!("127.0.0.1:{}", node.port), format!("127.0.0.1:{}", free_port()));
+        let address = format!("127.0.0.1:{}", node.port);
+        let api = format!("127.0.0.1:{}", free_port());
         let hosts: Vec<String> = (0..cluster.size()).map(|member| cluster.server(member).addr().to_string()).collect();
         let config = json!({
             "scope": "db",

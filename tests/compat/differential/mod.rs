@@ -131,7 +131,8 @@ impl Pair {
     /// # Errors
     /// The outcomes of etcd and of the server under test, if they differ or the step panicked.
     fn run(&mut self, step: &Step) -> Result<bool, (String, String)> {
-        let (etcd, ours) = (run_step(&mut self.etcd, step), run_step(&mut self.ours, step));
+        let etcd = run_step(&mut self.etcd, step);
+        let ours = run_step(&mut self.ours, step);
         if normalise::is_known_crash(&etcd, &ours)
             || normalise::is_lost_in_election(&etcd)
             || etcd != ours && self.etcd.log_contains(normalise::LOST_ROW)
@@ -345,7 +346,8 @@ fn soak_auth_and_gateway_match_etcd() {
 /// `case` gives each seed's profile and topology. `REPLAYS` overrides the budget for shrinking.
 fn soak(case: fn(u64) -> (Profile, Topology)) {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let (first, total) = (number("SEED", 1), number("N", 200_000));
+    let first = number("SEED", 1);
+    let total = number("N", 200_000);
     let mut failed = Vec::new();
     let mut all = Tally::default();
     for seed in first.. {

@@ -169,7 +169,8 @@ impl Side {
     /// silently.
     fn oldest_rows(&mut self) -> String {
         let request = RangeRequest { revision: self.compacted(), ..everything() };
-        let (range, request) = (method("KV/Range"), Bytes::from(request.encode_to_vec()));
+        let range = method("KV/Range");
+        let request = Bytes::from(request.encode_to_vec());
         let response = self.admin().raw(range.path, &[], frame(false, &request));
         response.map_or_else(|status| refused(&status), |response| self.render(range, &request, &response))
     }
@@ -332,7 +333,8 @@ impl Side {
     }
 
     fn watches(&mut self) -> &mut Watches {
-        let (client, streams) = (self.caller(), &mut self.tally.streams);
+        let client = self.caller();
+        let streams = &mut self.tally.streams;
         self.watches.get_or_insert_with(|| {
             *streams += 1;
             Watches::open(&client)
@@ -354,7 +356,9 @@ impl Side {
         if std::mem::take(&mut self.alarmed) {
             let admin = self.admin();
             for active in admin.call(&AlarmRequest::default()).alarms {
-                let (member_id, alarm, action) = (active.member_id, active.alarm, AlarmAction::Deactivate as i32);
+                let member_id = active.member_id;
+                let alarm = active.alarm;
+                let action = AlarmAction::Deactivate as i32;
                 admin.call(&AlarmRequest { action, member_id, alarm });
             }
         }

@@ -67,7 +67,8 @@ impl Watches {
 
     /// Creates a watch. If it starts before `compacted`, also waits for its cancellation.
     fn create(&mut self, request: WatchCreateRequest, compacted: i64) {
-        let (start, fragment) = (request.start_revision, request.fragment);
+        let start = request.start_revision;
+        let fragment = request.fragment;
         self.stream.send_create(request);
         let created = self.recv_until(|response| response.created);
         let id = created.watch_id;
@@ -195,7 +196,8 @@ impl Watches {
                 *lines += &format!("{response:?}\n");
                 continue;
             }
-            let (first, last) = (revision_of(&response, 0), revision_of(&response, response.events.len() - 1));
+            let first = revision_of(&response, 0);
+            let last = revision_of(&response, response.events.len() - 1);
             let before = last_revision.remove(&response.watch_id);
             assert!(before.is_none_or(|before| before < first), "one revision is split across responses: {response:?}");
             // Only a fragment may end in the middle of a revision.

@@ -129,7 +129,9 @@ fn streams_take_tokens() {
     let seen = Pair::start(Security::Tls, &["--bcrypt-cost=4"]).compare(|server| {
         let root = enable_auth(&server.client());
         let token = root.token().unwrap();
-        let (bearer, protocol, cookie) = (format!("Bearer {token}"), format!("Bearer, {token}"), format!("a=b; token={token}"));
+        let bearer = format!("Bearer {token}");
+        let protocol = format!("Bearer, {token}");
+        let cookie = format!("a=b; token={token}");
         let mut seen = Vec::new();
         for (transport, header) in [
             (Transport::Http1, ("Authorization", token)),

@@ -16,7 +16,9 @@ use crate::support::{Security, Server};
 /// a later `token` line.
 fn run_script(server: &Server, transport: Transport, script: &str) -> Vec<String> {
     let own_id = parse(&post(server, "/v3/maintenance/status", &[], "").body)["header"]["member_id"].clone();
-    let (mut member, mut token, port) = (Value::Null, String::new(), free_port().to_string());
+    let mut member = Value::Null;
+    let mut token = String::new();
+    let port = free_port().to_string();
     let mut transcript = Vec::new();
     for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (path, body) = line.split_once(' ').unwrap_or((line, ""));

@@ -9,7 +9,8 @@ use crate::support::http::get_plain;
 
 /// Sleeps for `window` and prints the server's resource usage over it. Asserts nothing.
 pub fn measure(server: &Server, window: Duration) {
-    let (start, before) = (Instant::now(), Usage::of(server));
+    let start = Instant::now();
+    let before = Usage::of(server);
     std::thread::sleep(window);
     let after = Usage::of(server);
     let seconds = start.elapsed().as_secs_f64();

@@ -15,7 +15,8 @@ fn kubernetes_survives_leader_failures() {
     let mut cluster = Cluster::start(3);
     let mut plane = ControlPlane::start(&cluster);
     let kubectl = plane.kubectl().clone();
-    let (acknowledged, seen) = (Mutex::default(), Mutex::default());
+    let acknowledged = Mutex::default();
+    let seen = Mutex::default();
     kubectl.stdout(&["create", "namespace", KEPT_NAMESPACE]);
     type InjectFault = fn(&mut Cluster, usize);
     let faults: [(&str, InjectFault); 3] = [

@@ -170,7 +170,8 @@ fn control_plane_runs_and_survives_crashes() {
     let mut server = Server::builder().kubeadm().start();
     let mut plane = ControlPlane::start(&server);
     let kubectl = plane.kubectl().clone();
-    let (acknowledged, seen) = (Mutex::default(), Mutex::default());
+    let acknowledged = Mutex::default();
+    let seen = Mutex::default();
 
     scenario::run_in(&kubectl, "first");
     let calls = checks::assert_no_failed_calls(&server, "in the first namespace");

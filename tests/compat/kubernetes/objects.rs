@@ -44,7 +44,8 @@ fn soak_every_stored_object_prints_as_in_kubectl() {
         let object: Value = serde_json::from_str(&get(&name, &["-o", "json"])).unwrap();
         assert_eq!(decode::drop_unknown_fields(&mut object.clone()), 0, "{object}");
         if !UNSERVED.iter().any(|unserved| name.starts_with(unserved)) {
-            let (kind, api_version) = (object["kind"].as_str().unwrap(), object["apiVersion"].as_str().unwrap());
+            let kind = object["kind"].as_str().unwrap();
+            let api_version = object["apiVersion"].as_str().unwrap();
             let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
             types.insert(format!("{kind}.{version}.{group}"));
             names.insert(object["metadata"]["uid"].to_string(), name);

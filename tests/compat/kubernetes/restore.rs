@@ -16,8 +16,10 @@ fn kubernetes_recovers_from_backup() {
     let kubectl = plane.kubectl().clone();
     scenario::run_in(&kubectl, "before");
     kubectl.stdout(&["create", "namespace", KEPT_NAMESPACE]);
-    let (acknowledged, seen) = (Mutex::<Acknowledged>::default(), Mutex::default());
-    let (snapshot, mut backed_up) = (Snapshot::unwritten(), Acknowledged::new());
+    let acknowledged = Mutex::<Acknowledged>::default();
+    let seen = Mutex::default();
+    let snapshot = Snapshot::unwritten();
+    let mut backed_up = Acknowledged::new();
     assert_survives(&kubectl, 1, &acknowledged, &seen, || {
         backed_up = acknowledged.lock().unwrap().clone();
         Etcdctl::new(Version::Own, &server).stdout(&["snapshot", "save", &snapshot.path]);

@@ -36,8 +36,10 @@ fn create_maps(kubectl: &Kubectl, namespace: &str) {
 /// contain every object once.
 fn list_in_chunks(kubectl: &Kubectl, namespace: &str) {
     let path = format!("/api/v1/namespaces/{namespace}/configmaps?limit=7");
-    let (mut from, mut left) = (String::new(), MAPS + 1);
-    let (mut found, mut revisions) = (Vec::new(), BTreeSet::new());
+    let mut from = String::new();
+    let mut left = MAPS + 1;
+    let mut found = Vec::new();
+    let mut revisions = BTreeSet::new();
     loop {
         let page: Value = serde_json::from_str(&kubectl.raw(&format!("{path}{from}"))).unwrap();
         found.extend(items(&page).iter().map(name));
@@ -94,7 +96,8 @@ fn deploy(kubectl: &Kubectl, namespace: &str) {
 
 /// Creates a CustomResourceDefinition named after `namespace`, and one object of that kind.
 fn create_custom_resource(kubectl: &Kubectl, namespace: &str) {
-    let (plural, kind) = (format!("{namespace}thorns"), format!("{namespace}thorn"));
+    let plural = format!("{namespace}thorns");
+    let kind = format!("{namespace}thorn");
     let crd = format!("{plural}.{GROUP}");
     kubectl.create(&json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": crd},

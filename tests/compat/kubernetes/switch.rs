@@ -24,7 +24,8 @@ const VOLATILE: [&str; 3] = ["/registry/leases/", "/registry/masterleases/", "/r
 #[ignore = "soak test: make soak SUITE=migrate"]
 fn soak_apiserver_switches_from_etcd() {
     let mut server = Server::builder().binary(oracle("etcd")).kubeadm().start();
-    let (plane, old) = (start_apiserver((&server).into()), server.client());
+    let plane = start_apiserver((&server).into());
+    let old = server.client();
     assert_switches(plane, &old, || {
         server.kill();
         server.set_binary(under_test());
@@ -39,7 +40,8 @@ fn soak_apiserver_switches_from_kine() {
     let mut kine = Kine::start();
     let ports = Ports { client: kine.port(), ..Ports::free() };
     let mut server = Server::builder().ports(ports).packaged().prepare();
-    let (plane, old) = (start_apiserver((&server).into()), kine.client());
+    let plane = start_apiserver((&server).into());
+    let old = kine.client();
     assert_switches(plane, &old, || {
         kine.kill();
         let from = format!("--from={}", kine.database().display());
@@ -64,7 +66,9 @@ fn assert_switches(mut plane: ControlPlane, old: &Client, switch: impl FnOnce() 
     assert!(watch.wait_for(DEADLINE, |text| text.starts_with("first ")));
     wait_for_compaction(old);
 
-    let (acknowledged, mut new, mut before) = (Mutex::<Acknowledged>::default(), None, Vec::new());
+    let acknowledged = Mutex::<Acknowledged>::default();
+    let mut new = None;
+    let mut before = Vec::new();
     assert_survives(&kubectl, 1, &acknowledged, &Mutex::default(), || {
         create_event(&kubectl, "before");
         before = stable_keys(old);

@@ -19,7 +19,8 @@ struct Terminal {
 
 impl Terminal {
     fn start() -> Terminal {
-        let (server, dir) = (Server::start(), TempDir::new().unwrap());
+        let server = Server::start();
+        let dir = TempDir::new().unwrap();
         let plane = ControlPlane::start(&server);
         until("the default service account", || plane.kubectl().try_json(&["get", "serviceaccount", "default"]));
         until("the root CA config map", || plane.kubectl().try_json(&["get", "configmap", "kube-root-ca.crt"]));
@@ -136,7 +137,8 @@ fn soak_deleted_objects_are_exported_and_applied() {
     let terminal = Terminal::start();
     let kubectl = terminal.plane.kubectl();
     for sample in samples() {
-        let (kind, name) = (sample["kind"].as_str().unwrap(), sample["metadata"]["name"].as_str().unwrap());
+        let kind = sample["kind"].as_str().unwrap();
+        let name = sample["metadata"]["name"].as_str().unwrap();
         // A custom resource is served shortly after its definition is created.
         until(kind, || (kubectl.run(&["apply", "-f", "-"], &sample.to_string()).code == Some(0)).then_some(()));
         let get = format!("bramble registry get {kind} {name}");

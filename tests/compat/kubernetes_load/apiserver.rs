@@ -122,7 +122,8 @@ impl<'a> Apiserver<'a> {
     /// expiries.
     pub fn compact_periodically(&self) {
         let store = Store::new(self.run);
-        let (mut version, mut revision) = (0, 0);
+        let mut version = 0;
+        let mut revision = 0;
         let mut random = self.run.random("compactor");
         self.run.every(self.run.settings.compaction, &mut random, |_| {
             let seen = store.current_revision("/registry/compaction");

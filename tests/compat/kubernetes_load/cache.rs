@@ -213,7 +213,8 @@ impl<'a> WatchCache<'a> {
                 self.advanced.notify_all();
             });
             received.unwrap_or(Ok(()))?;
-            let (reached, last) = (self.checker().reached(), self.run.last());
+            let reached = self.checker().reached();
+            let last = self.run.last();
             if last.is_some_and(|last| reached >= last) {
                 return Ok(());
             }
@@ -244,7 +245,8 @@ impl<'a> WatchCache<'a> {
             checker = self.advanced.wait_timeout(checker, PROGRESS_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
         }
         self.run.stats.latency("consistent list from the cache", started.elapsed());
-        let (reached, cache) = (checker.reached(), checker.cache().clone());
+        let reached = checker.reached();
+        let cache = checker.cache().clone();
         drop(checker);
         let stored = self.run.model.check(reached, |history| Ok(history.cache(&self.span(), reached)));
         assert_equal(&self.prefix, reached, &cache, &stored);
@@ -280,7 +282,8 @@ pub fn assert_equal(what: &str, revision: i64, cache: &Cache, listed: &Cache) {
         let only = |one: &Cache, other: &Cache| -> Vec<_> {
             one.iter().filter(|(key, value)| other.get(*key) != Some(value)).map(|(key, (at, _))| (key.clone(), *at)).collect()
         };
-        let (cached, stored) = (only(cache, listed), only(listed, cache));
+        let cached = only(cache, listed);
+        let stored = only(listed, cache);
         panic!("the cache of {what} at {revision} has {cached:?} where the store has {stored:?}");
     }
 }

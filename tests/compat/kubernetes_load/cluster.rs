@@ -118,7 +118,8 @@ impl<'a> Cluster<'a> {
     /// five minutes.
     pub fn run_kubelets(&self) {
         let nodes = self.run.settings.nodes;
-        let (leases, minions) = (Resource::named("leases"), Resource::named("minions"));
+        let leases = Resource::named("leases");
+        let minions = Resource::named("minions");
         let mut modified = vec![(0, 0); nodes];
         let mut turn = 0;
         self.run.every(self.run.period(10.0 / nodes as f64), &mut self.run.random("kubelets"), |random| {
@@ -189,7 +190,8 @@ impl<'a> Cluster<'a> {
         let next = || drained.lock().unwrap_or_else(PoisonError::into_inner).pop();
         std::thread::scope(|scope| {
             for _ in 0..8 {
-                let (mut random, next) = (random.fork(), &next);
+                let mut random = random.fork();
+                let next = &next;
                 scope.spawn(move || {
                     let _fail_on_panic = super::run::FailOnPanic(self.run);
                     while let Some(pod) = next() {

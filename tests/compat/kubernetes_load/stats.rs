@@ -79,7 +79,9 @@ impl Usage {
     /// Samples the running server process.
     pub fn of(server: &Server) -> Usage {
         let proc = |file: &str| fs::read_to_string(format!("/proc/{}/{file}", server.pid())).unwrap();
-        let (status, io, stat) = (proc("status"), proc("io"), proc("stat"));
+        let status = proc("status");
+        let io = proc("io");
+        let stat = proc("stat");
         // `utime` and `stime` are fields 14 and 15 in proc(5). Split after the parenthesized name,
         // which can contain spaces.
         let times: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();

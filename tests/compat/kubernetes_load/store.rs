@@ -215,7 +215,8 @@ impl<'a> Store<'a> {
     pub fn stream(&self, span: &Span, revision: i64) -> Result<Listed, Compacted> {
         let request = RangeRequest { revision, ..range_request(span) };
         loop {
-            let (floor, compacted) = (self.run.model.floor(), self.run.model.compacted().done);
+            let floor = self.run.model.floor();
+            let compacted = self.run.model.compacted().done;
             let started = Instant::now();
             match self.client().collect::<_, RangeStreamResponse>(RANGE_STREAM, &request) {
                 Ok(chunks) => {

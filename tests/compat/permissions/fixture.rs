@@ -137,7 +137,8 @@ impl<'a> Fixture<'a> {
         let root = self.client(Caller::Root);
         let revision = root.call(&RangeRequest { count_only: true, ..everything() }).revision();
         let auth = root.call(&AuthStatusRequest {});
-        let (leases, alarms) = (root.call(&LeaseLeasesRequest {}).leases, root.call(&AlarmRequest::default()).alarms);
+        let leases = root.call(&LeaseLeasesRequest {}).leases;
+        let alarms = root.call(&AlarmRequest::default()).alarms;
         format!("revision {revision}, auth {} at {}, {} leases, {alarms:?}", auth.enabled, auth.auth_revision, leases.len())
     }
 }

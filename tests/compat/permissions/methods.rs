@@ -136,7 +136,8 @@ fn roles() -> Vec<Case> {
 
 /// All callers use one lease and therefore one key, so no call waits.
 fn concurrency() -> Vec<Case> {
-    let (name, lease) = (|| "own/election".into(), OWN_LEASE);
+    let name = || "own/election".into();
+    let lease = OWN_LEASE;
     // A key that does not exist has the create revision 0, so this leader key is valid while it is absent.
     let leader = || Some(LeaderKey { name: "own/other".into(), key: "own/other/1".into(), rev: 0, lease });
     let delete_leader_key = |root: &Client| drop(root.call(&delete("own/other/1")));

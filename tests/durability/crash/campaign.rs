@@ -32,14 +32,20 @@ impl Campaign {
     pub fn run_load(&mut self, load: Load, end: impl FnOnce(&mut Server, &mut Random, &Progress) -> Observations) {
         let leases = self.ledger.leases.iter().map(|(id, lease)| (*id, lease.ttl)).collect();
         let progress = Progress::new(self.ledger.verified, leases);
-        let (random, server) = (&mut self.random, &mut self.server);
-        let (from, compacted) = (self.ledger.verified + 1, self.ledger.compacted);
+        let random = &mut self.random;
+        let server = &mut self.server;
+        let from = self.ledger.verified + 1;
+        let compacted = self.ledger.compacted;
         let logs = std::thread::scope(|scope| {
-            let (watching, reading, maintaining) = (server.client(), server.client(), server.client());
+            let watching = server.client();
+            let reading = server.client();
+            let maintaining = server.client();
             let writer = |_| Writer::new(server.client(), random.fork(), load, &progress);
             let writers: Vec<Writer> = (0..load.writers).map(writer).collect();
             let mut threads: Vec<_> = writers.into_iter().map(|writer| scope.spawn(|| writer.run())).collect();
-            let (mut read, mut maintain, progress) = (random.fork(), random.fork(), &progress);
+            let mut read = random.fork();
+            let mut maintain = random.fork();
+            let progress = &progress;
             threads.push(scope.spawn(move || load::watch(&watching, from, progress)));
             threads.push(scope.spawn(move || load::read(&reading, &mut read)));
             threads.push(scope.spawn(move || load::maintain(&maintaining, &mut maintain, compacted, progress)));

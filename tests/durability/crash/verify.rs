@@ -48,7 +48,8 @@ impl Ledger {
 
     fn find(&self, client: &Client) -> Found {
         let now = client.call(&HashKvRequest { revision: 0 });
-        let (revision, compacted) = (now.revision(), now.compact_revision.max(0));
+        let revision = now.revision();
+        let compacted = now.compact_revision.max(0);
         if compacted > 1 {
             let below = client.fail(&RangeRequest { revision: compacted - 1, ..key("k") });
             assert_eq!(below.message, "etcdserver: mvcc: required revision has been compacted");

@@ -325,7 +325,8 @@ mod tests {
             let history: Vec<Call<Action>> = (0..6)
                 .map(|_| {
                     let call = random.below(12);
-                    let (value, other) = (random.below(3) as u8, random.below(3) as u8);
+                    let value = random.below(3) as u8;
+                    let other = random.below(3) as u8;
                     let returned = Some(call + 1 + random.below(6)).filter(|_| random.below(5) > 0);
                     let action = match random.below(3) {
                         0 => Write(value),

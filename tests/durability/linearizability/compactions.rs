@@ -20,7 +20,8 @@ pub fn calls(history: &[Operation]) -> Vec<Call<&Operation>> {
     };
     let deadlines = Deadlines::of(history);
     let concerned = history.iter().filter(concerns);
-    let (deadline, returned) = (|operation| deadlines.get(operation), Operation::returned);
+    let deadline = |operation| deadlines.get(operation);
+    let returned = Operation::returned;
     concerned.map(|action| Call { call: action.call, returned: returned(action), deadline: deadline(action), action }).collect()
 }
 

@@ -77,7 +77,8 @@ fn valid_history_is_accepted() {
 
 #[test]
 fn stale_or_inconsistent_responses_are_rejected() {
-    let (txn, end) = (lost_txn(0, 5), delete_at(1, 9, 4));
+    let txn = lost_txn(0, 5);
+    let end = delete_at(1, 9, 4);
     let old = read_at(3, 1, Vec::new());
     assert_violation(&[put_at(1, 2), old, txn.clone(), end.clone()], "a response is older than a revision observed");
     let wrong = read_at(3, 2, vec![kv("a", "1", 2, 2, 2)]);

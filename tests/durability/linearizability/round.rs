@@ -48,13 +48,15 @@ pub fn run(plan: &Plan) -> Record {
     watchers.push(Watcher::recorder(&shared));
     let last_epoch = plan.epochs - 1;
     let mut closing = LoadClient::new(plan.clients, random.fork(), &shared);
-    let (mut kills, mut last_revision) = (0, 0);
+    let mut kills = 0;
+    let mut last_revision = 0;
     for epoch in 0..plan.epochs {
         let goal = TargetRevision::none();
         std::thread::scope(|scope| {
             let _stop_on_panic = StopOnPanic(&shared, &goal);
             for watcher in &mut watchers {
-                let (client, goal) = (connect(&server, watcher.window()), &goal);
+                let client = connect(&server, watcher.window());
+                let goal = &goal;
                 scope.spawn(move || watcher.watch(&client, ONE_SERVER, goal));
             }
             let start_client = |load_client| {

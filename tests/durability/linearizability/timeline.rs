@@ -56,7 +56,8 @@ impl Timeline {
     fn append(&mut self, mut event: Event) -> Result<(), Violation> {
         event.prev_kv = None;
         let kv = event.kv.clone().unwrap_or_default();
-        let (last, revision) = (self.last(), kv.mod_revision);
+        let last = self.last();
+        let revision = kv.mod_revision;
         let violation = |claim: &str| Violation::new(format!("{claim}, after revision {last}"), [format!("{event:?}")]);
         if revision != last && revision != last + 1 || revision < FIRST {
             return Err(violation("the watch on all keys skipped or repeated a revision"));
@@ -224,7 +225,8 @@ impl Evaluation<'_> {
 
 fn holds(compare: &Compare, kv: Option<&KeyValue>) -> bool {
     let absent = KeyValue::default();
-    let (held, union) = (kv.unwrap_or(&absent), compare.target_union.as_ref().expect("every compare has its target"));
+    let held = kv.unwrap_or(&absent);
+    let union = compare.target_union.as_ref().expect("every compare has its target");
     let order = match union {
         TargetUnion::Version(version) => held.version.cmp(version),
         TargetUnion::CreateRevision(revision) => held.create_revision.cmp(revision),

@@ -266,7 +266,8 @@ impl<'a> WatchChecker<'a> {
     /// A watch must not be served if its start revision was compacted before it was requested.
     /// Cluster members are exempt, since they may not have applied the compaction yet.
     fn must_not_be_compacted(&self) -> Result<(), String> {
-        let (start, compacted) = (self.watch.request.start_revision, self.compactions.certain(self.watch.requested_at));
+        let start = self.watch.request.start_revision;
+        let compacted = self.compactions.certain(self.watch.requested_at);
         if start == 0 || start >= compacted || self.watch.source != ONE_SERVER {
             return Ok(());
         }
@@ -278,7 +279,8 @@ impl<'a> WatchChecker<'a> {
 fn expected_events<'a>(watch: &'a Watch, timeline: &'a Timeline, start: i64) -> Peekable<ExpectedEvents<'a>> {
     let request = &watch.request;
     let has = |filter: FilterType| request.filters.contains(&filter.into());
-    let (no_put, no_delete) = (has(FilterType::Noput), has(FilterType::Nodelete));
+    let no_put = has(FilterType::Noput);
+    let no_delete = has(FilterType::Nodelete);
     let wants = move |event: &&Event| {
         let filtered = if event.r#type() == EventType::Put { no_put } else { no_delete };
         !filtered && event.kv.as_ref().is_some_and(|kv| in_range(&kv.key, &request.key, &request.range_end))

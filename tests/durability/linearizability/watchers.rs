@@ -193,7 +193,9 @@ impl<'a> Watcher<'a> {
             2 => recorded + self.random.below(20) as i64,
             _ => (recorded - self.random.below(600) as i64).max(1),
         };
-        let (prev_kv, fragment, progress_notify) = (self.coin(), self.coin(), self.coin());
+        let prev_kv = self.coin();
+        let fragment = self.coin();
+        let progress_notify = self.coin();
         WatchCreateRequest { start_revision, filters, prev_kv, fragment, progress_notify, ..range }
     }
 
@@ -205,7 +207,8 @@ impl<'a> Watcher<'a> {
 impl Session<'_, '_> {
     fn create(&mut self, mut request: WatchCreateRequest) {
         request.watch_id = self.watcher.watches.len() as i64 + 1;
-        let (session, source) = (self.watcher.sessions - 1, self.source);
+        let session = self.watcher.sessions - 1;
+        let source = self.source;
         self.live.insert(request.watch_id, self.watcher.watches.len());
         let requested_at = self.watcher.shared.clock.now();
         self.send(RequestUnion::CreateRequest(request.clone()));

@@ -102,7 +102,8 @@ impl Content {
             self.set_len(end);
         }
         self.visible.sectors[at..end].copy_from_slice(data);
-        let (first, last) = (at / SECTOR * SECTOR, end.next_multiple_of(SECTOR));
+        let first = at / SECTOR * SECTOR;
+        let last = end.next_multiple_of(SECTOR);
         self.pending.push(Change::Write { at: first, sectors: self.visible.sectors[first..last].to_vec(), handle });
     }
 

@@ -83,7 +83,8 @@ fn system_serial_checkpoint_survives_full_disk_at_each_write() {
     let Some((disk, _mounted, mut campaign)) = setup(&mut Random::from_seed(1)) else { return };
     let client = campaign.server.client();
     for after in 0..2 {
-        let (operation, kind) = (Some(Operation::Write), Some(Kind::Checkpoint));
+        let operation = Some(Operation::Write);
+        let kind = Some(Kind::Checkpoint);
         // Puts are rejected until the server sees free space again.
         until("a put", || client.try_call(&put("k", format!("{after}"))).ok());
         disk.plan(Plan { fault: Fault::NoSpace(0), operation, kind, after });

@@ -109,7 +109,8 @@ fn attributes(state: &State, node: Node) -> Result<FileAttr, DiskError> {
         Inode::Link(target) => (FileType::Symlink, target.as_os_str().len() as u64, 0o777),
     };
     let time = SystemTime::UNIX_EPOCH;
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     Ok(FileAttr {
         ino: INodeNo(node),
         size,

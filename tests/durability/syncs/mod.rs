@@ -29,7 +29,9 @@ struct Recorded {
 impl Recorded {
     fn start() -> Recorded {
         let dir = tempfile::tempdir().unwrap();
-        let (library, record, program) = (dir.path().join("record.so"), dir.path().join("record"), dir.path().join("bramble"));
+        let library = dir.path().join("record.so");
+        let record = dir.path().join("record");
+        let program = dir.path().join("bramble");
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/durability/syncs/record.c");
         let mut compile = std::process::Command::new("cc");
         compile.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
@@ -51,7 +53,8 @@ impl Recorded {
         let text = std::fs::read_to_string(&self.record).unwrap_or_default();
         let step = |line: &str| {
             let mut words = line.split(' ');
-            let (what, path) = (words.next().unwrap(), PathBuf::from(words.next().unwrap()));
+            let what = words.next().unwrap();
+            let path = PathBuf::from(words.next().unwrap());
             match what {
                 "sync" => Step::Sync(path),
                 "rename" => Step::Rename(path, words.next().unwrap().into()),
@@ -129,7 +132,8 @@ fn wal_is_released_after_checkpoint_sync() {
     let steps = recorded.steps();
     let gone = start + steps[start..].iter().position(is_gone).unwrap();
     let before = &steps[start..gone];
-    let (db, snap) = (recorded.snap().join("db"), recorded.snap());
+    let db = recorded.snap().join("db");
+    let snap = recorded.snap();
     assert!(before.contains(&Step::Sync(db)), "after {written} MiB without a checkpoint on disk: {before:?}");
     assert!(before.contains(&Step::Sync(snap)), "after {written} MiB, and the checkpoint's name is not on disk: {before:?}");
 }

@@ -233,7 +233,8 @@ fn grpc_health_service_is_served() {
 #[test]
 fn writes_are_visible_to_other_clients() {
     let server = Server::start();
-    let (writer, reader) = (server.client(), server.client());
+    let writer = server.client();
+    let reader = server.client();
     for i in 0..100 {
         writer.call(&put("a", i.to_string()));
         assert_eq!(reader.call(&key("a")).kvs[0].value, i.to_string());

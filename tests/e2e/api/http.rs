@@ -294,7 +294,8 @@ fn status_hides_prefixes_on_ports_without_access_to_keys() {
         return;
     }
     for gateway in [true, false] {
-        let (metrics, http) = (free_port(), free_port());
+        let metrics = free_port();
+        let http = free_port();
         let server = Server::builder()
             .flag(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"))
             .flag(format!("--listen-client-http-urls=http://127.0.0.1:{http}"))
@@ -318,7 +319,8 @@ fn status_shows_the_prefixes_that_the_caller_may_read() {
     let root = enable_auth(&server.client());
     add_user_with_prefix(&root, "alice", permission::Type::Read, "/sessions/alice/");
     add_user_with_prefix(&root, "bob", permission::Type::Write, "/sessions/bob/");
-    let (alice, bob) = (root.login("alice", "alice"), root.login("bob", "bob"));
+    let alice = root.login("alice", "alice");
+    let bob = root.login("bob", "bob");
     for accept in ["text/plain", "text/html", "application/json"] {
         let with = |token: &str| shown(&request(&server, "GET", "/status", &[("Accept", accept), ("Authorization", token)]).body);
         assert_eq!(with(root.token().unwrap()), [true; 3]);

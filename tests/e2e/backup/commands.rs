@@ -37,7 +37,8 @@ fn save_and_status_output_matches_etcd() {
         assert_eq!(fs::metadata(&snapshot.path).unwrap().permissions().mode() & 0o777, 0o600);
         for format in ["simple", "json", "table", "fields", "protobuf", "nonsense"] {
             let status = ["-w", format, "snapshot", "status", &snapshot.path];
-            let (ours, theirs) = (bramble(&status), run(&oracle("etcdutl"), &status));
+            let ours = bramble(&status);
+            let theirs = run(&oracle("etcdutl"), &status);
             assert_eq!((ours.code, ours.text()), (theirs.code, theirs.text()), "{format}");
         }
     }
@@ -54,7 +55,8 @@ fn etcdutl_alias_accepts_etcdutl_arguments() {
         ["--mark-compacted", "--bump-revision=5", "--name=other", "--initial-cluster=default=http://127.0.0.1:1", "extra"]
     {
         let args = [&restore[..], &[wrong]].concat();
-        let (ours, theirs) = (run(&etcdutl, &args), run(&oracle("etcdutl"), &args));
+        let ours = run(&etcdutl, &args);
+        let theirs = run(&oracle("etcdutl"), &args);
         let error = theirs.stderr.lines().last().unwrap();
         ours.failure(theirs.code.unwrap(), error.split(" (").next().unwrap());
     }
@@ -73,7 +75,8 @@ fn abbreviations_keep_their_meaning() {
 #[test]
 fn compressed_snapshots_and_etcds_own_db_file_are_restored() {
     let mut etcd = populated(oracle("etcd"));
-    let (expected, plain) = (dump(&etcd.client()), Snapshot::of(&etcd));
+    let expected = dump(&etcd.client());
+    let plain = Snapshot::of(&etcd);
     let status = |snapshot: &Snapshot| bramble(&["snapshot", "status", &snapshot.path]).success();
     for snapshot in [gzip(&plain.bytes()), zip(&[&plain.bytes()])].map(|bytes| Snapshot::with_bytes(&bytes)) {
         assert_eq!(dump(&snapshot.on_bramble().client()), expected);
@@ -164,7 +167,8 @@ fn interrupted_restore_does_not_start_and_can_be_repeated() {
     // SIGXFSZ kills the restore while it writes the checkpoint, or the WAL. The limits are in blocks of 512 bytes.
     for (limit, wal_dir) in [(16, String::new()), (1000, String::new()), (1000, format!("{}.wal", snapshot.path))] {
         let mut server = Server::builder().flag(format!("--wal-dir={wal_dir}")).prepare();
-        let (script, binary) = (format!("ulimit -c 0; ulimit -f {limit}; exec \"$0\" snapshot restore \"$@\""), under_test());
+        let script = format!("ulimit -c 0; ulimit -f {limit}; exec \"$0\" snapshot restore \"$@\"");
+        let binary = under_test();
         let killed =
             run(Path::new("sh"), &[&["-c", &script, text(&binary), &snapshot.path], &server.restore_flags()[..]].concat());
         assert_eq!(killed.code, None, "{}", killed.stderr);

@@ -140,7 +140,8 @@ fn snapshots_and_restored_directories_of_older_etcds_open() {
 fn write_fixtures() {
     let [name, etcd, tool] = ["NAME", "ETCD", "ETCDUTL"].map(|variable| std::env::var(variable).unwrap());
     let server = populated(PathBuf::from(&etcd));
-    let (snapshot, target) = (Snapshot::of(&server), Server::builder().prepare());
+    let snapshot = Snapshot::of(&server);
+    let target = Server::builder().prepare();
     fs::write(fixtures::path(&format!("{name}.db.gz")), commands::gzip(&snapshot.bytes())).unwrap();
     snapshot.restore_with(Path::new(&tool), &target, &[]).success();
     fixtures::pack(&name, target.data_dir());
@@ -164,7 +165,8 @@ fn download_is_unaffected_by_writes_compaction_and_defragmentation() {
     let first = stream.recv();
     client.call(&CompactionRequest { revision: overwrite(2), physical: false });
     client.call(&DefragmentRequest {});
-    let (mut file, mut remaining) = (first.blob.to_vec(), first.remaining_bytes);
+    let mut file = first.blob.to_vec();
+    let mut remaining = first.remaining_bytes;
     while remaining > 0 {
         let response = stream.recv();
         remaining -= response.blob.len() as u64;

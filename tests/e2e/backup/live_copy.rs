@@ -10,7 +10,8 @@ use crate::support::requests::put;
 fn live_copy_starts_despite_released_segments() {
     let server = populated(under_test());
     let mut copy = Server::builder().prepare();
-    let (from, to) = (server.data_dir().join("member"), copy.data_dir().join("member"));
+    let from = server.data_dir().join("member");
+    let to = copy.data_dir().join("member");
     fs::create_dir_all(&to).unwrap();
     run(Path::new("cp"), &["-r", text(&from.join("snap")), text(&to)]).success();
     let client = server.client();

@@ -64,7 +64,9 @@ impl Snapshot {
 
     /// A well-formed copy with another page size or other contents.
     fn rewritten(&self, page_bytes: usize, change: impl FnOnce(&mut Buckets)) -> Snapshot {
-        let (database, mut buckets, mut file) = (self.database(), Buckets::new(), Vec::new());
+        let database = self.database();
+        let mut buckets = Buckets::new();
+        let mut file = Vec::new();
         for name in database.buckets() {
             let bucket = buckets.entry(name.to_vec()).or_default();
             let mut insert = |key: &[u8], value: &[u8]| {

@@ -60,7 +60,8 @@ pub(super) fn age_keys(dir: &Path) -> (String, PathBuf) {
     #[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
     let identity = age::x25519::Identity::generate();
     #[allow(deprecated, reason = "likewise")]
-    let (recipient, secret) = (identity.to_public().to_string(), identity.to_string());
+    let recipient = identity.to_public().to_string();
+    let secret = identity.to_string();
     let path = dir.join(&recipient);
     fs::write(&path, secret.expose_secret()).unwrap();
     (recipient, path)

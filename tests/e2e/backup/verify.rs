@@ -57,7 +57,8 @@ fn stopped_member_is_verified_and_saved_with_its_wal() {
     let no_checkpoint = Server::start();
     no_checkpoint.client().call(&put("a", "1"));
     for (mut server, is_killed) in [(no_checkpoint, true), (populated(under_test()), true), (populated(under_test()), false)] {
-        let (online, stopped) = (Snapshot::of(&server), Snapshot::unwritten());
+        let online = Snapshot::of(&server);
+        let stopped = Snapshot::unwritten();
         bramble(&["verify", "--data-dir", text(server.data_dir())]).failure(1, "in use by a running member");
         if is_killed {
             server.kill()
@@ -87,7 +88,8 @@ fn corrupt_wal_is_salvaged_up_to_the_corruption() {
 
 #[test]
 fn destroyed_checkpoint_is_rebuilt_only_from_a_complete_wal() {
-    let (mut young, mut old) = (populated(under_test()), long_running());
+    let mut young = populated(under_test());
+    let mut old = long_running();
     let expected = dump(&young.client());
     for server in [&mut young, &mut old] {
         server.kill();

@@ -121,7 +121,8 @@ fn system_cross_unit_allows_every_system_call() {
         let name = binary.file_name().unwrap().to_str().unwrap();
         let arch = if name.starts_with("armv") { "arm" } else { name };
         let dir = tempfile::tempdir().unwrap();
-        let (log, mut trace) = (dir.path().join("trace"), String::new());
+        let log = dir.path().join("trace");
+        let mut trace = String::new();
         let server = Server::builder().binary(binary.clone()).env("QEMU_STRACE", "1").env("QEMU_LOG_FILENAME", &log);
         exercise(server, dir.path(), || trace += &String::from_utf8_lossy(&fs::read(&log).unwrap()));
 
@@ -144,7 +145,8 @@ fn system_cross_advisory_calls_may_be_denied() {
     }
     for error in ["EPERM", "ENOSYS"] {
         let dir = tempfile::tempdir().unwrap();
-        let (script, log) = (dir.path().join("bramble"), dir.path().join("trace"));
+        let script = dir.path().join("bramble");
+        let log = dir.path().join("trace");
         // With -D, the server keeps the script's process id.
         let strace =
             format!("strace -D -f -qq -A -o '{}' -e 'trace={ADVISORY}' -e 'inject={ADVISORY}:error={error}'", log.display());

@@ -19,7 +19,8 @@ const FAKE_TODAY: u32 = 25_719;
 /// Gives the test's client a certificate that is valid from the start of year `from` to the start of
 /// year `to`.
 fn issue_client_certificate(server: &Server, ca: &CertifiedIssuer<'_, KeyPair>, from: i32, to: i32) {
-    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (date_time_ymd(from, 1, 1), date_time_ymd(to, 1, 1));
     let (cert_file, key_file) = server.certs().unwrap().pair("client");
     fs::write(cert_file, params.signed_by(&key, ca).unwrap().pem()).unwrap();

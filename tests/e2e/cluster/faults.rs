@@ -193,7 +193,9 @@ impl fmt::Display for InjectedFault {
 pub fn describe(cluster: &Cluster) -> String {
     let line = |member: Id| match cluster.status(member) {
         Some(status) => {
-            let (leader, term, index) = (status.leader, status.raft_term, status.raft_index);
+            let leader = status.leader;
+            let term = status.raft_term;
+            let index = status.raft_index;
             format!("{} (id {:x}): leader {leader:x}, term {term}, index {index}", name(member), cluster.id(member))
         }
         None => format!("{} does not respond", name(member)),

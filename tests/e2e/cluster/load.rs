@@ -80,7 +80,8 @@ pub fn under_load(
 ) -> Record {
     let started = Instant::now();
     let load = Load { stage: RunState::for_cluster(), is_over: AtomicBool::new(false) };
-    let (stage, goal) = (&load.stage, TargetRevision::none());
+    let stage = &load.stage;
+    let goal = TargetRevision::none();
     let mut players: Vec<LoadClient> = (0..workload.clients).map(|id| LoadClient::new(id, random.fork(), stage)).collect();
     let mut watchers: Vec<Watcher> = (0..workload.watchers).map(|id| Watcher::new(id, random.fork(), stage)).collect();
     let mut recorder = Watcher::recorder(stage);
@@ -89,11 +90,16 @@ pub fn under_load(
     let last_revision = thread::scope(|scope| {
         let _stop_on_panic = StopOnPanic(stage, &goal);
         for watcher in watchers.iter_mut().chain([&mut recorder]) {
-            let (random, directory, goal) = (random.fork(), &directory, &goal);
+            let random = random.fork();
+            let directory = &directory;
+            let goal = &goal;
             scope.spawn(move || run_watcher(watcher, random, directory, goal));
         }
         for player in &mut players {
-            let (random, directory, load, goal) = (random.fork(), &directory, &load, &goal);
+            let random = random.fork();
+            let directory = &directory;
+            let load = &load;
+            let goal = &goal;
             scope.spawn(move || run_client(player, random, directory, load, goal));
         }
         inject_faults(cluster, &load, &mut random);

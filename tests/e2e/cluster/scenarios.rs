@@ -54,7 +54,8 @@ fn leaderless_member_serves_only_serializable_reads() {
 #[test]
 fn system_leases_ignore_wall_clock_jumps() {
     let mut cluster = Cluster::at(&[Address { fake_clock: true, ..Address::free() }], under_test(), &[]);
-    let (long, short) = (cluster.call_with_retry(0, &grant(600, 0)).id, cluster.call_with_retry(0, &grant(2, 0)).id);
+    let long = cluster.call_with_retry(0, &grant(600, 0)).id;
+    let short = cluster.call_with_retry(0, &grant(2, 0)).id;
     cluster.call_with_retry(0, &put_leased("long", "", long));
     let is_gone = |cluster: &Cluster, id| cluster.call_with_retry(0, &LeaseTimeToLiveRequest { id, keys: false }).ttl == -1;
     if cluster.set_clock_offset(0, 4_000) {
@@ -83,7 +84,8 @@ fn system_leases_ignore_wall_clock_jumps() {
 fn lease_survives_failover_then_expires_on_all_members() {
     const TTL_SECS: i64 = 10;
     let mut cluster = Cluster::start(3);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     let id = cluster.call_with_retry(follower, &grant(TTL_SECS, 0)).id;
     cluster.call_with_retry(follower, &put_leased("leased", "", id));
     let times = cluster.call_with_retry(follower, &LeaseTimeToLiveRequest { id, keys: true });

@@ -24,8 +24,10 @@ fn run(version: Version, endpoint: &str, line: &[u8]) -> Output {
 
 #[test]
 fn endpoint_forms_match_etcdctl() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::free());
-    let (port, socket) = (ports.client, format!("{}/a%20b", dir.path().display()));
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::free();
+    let port = ports.client;
+    let socket = format!("{}/a%20b", dir.path().display());
     let listen = format!("--listen-client-urls=http://127.0.0.1:{port},unix://{socket}");
     let _server = Server::builder().ports(ports).flag(listen).start();
     for endpoint in [

@@ -25,7 +25,8 @@ fn wait_for(command: &mut Running, text: &str) {
 
 #[test]
 fn commands_log_in_with_auth_off_and_on() {
-    let (server, dir) = (start(), tempfile::tempdir().unwrap());
+    let server = start();
+    let dir = tempfile::tempdir().unwrap();
     server.client().call(&put("/registry/pods/a/web", "x"));
     server.client().call(&put("/sessions/secret/a", "x"));
     let url = server.url();
@@ -89,7 +90,8 @@ fn keep_alive_renews_its_token() {
 
 #[test]
 fn mirror_logs_in_to_both_clusters_and_renews_its_token() {
-    let (source, destination) = (start(), start());
+    let source = start();
+    let destination = start();
     let [from, to] = [&source, &destination].map(|server| enable_auth(&server.client()));
     add_user_with_prefix(&from, "reader", Type::Read, "app/");
     add_user_with_prefix(&to, "writer", Type::Write, "app/");

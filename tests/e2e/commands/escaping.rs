@@ -18,7 +18,8 @@ fn assert_escaped(view: &str) {
 fn registry_escapes_names_and_values() {
     let server = Server::start();
     let etcdctl = Etcdctl::new(Version::Own, &server);
-    let (key, value) = (format!("/registry/pods/default/{HOSTILE}"), serde_json::json!({ "kind": HOSTILE }).to_string());
+    let key = format!("/registry/pods/default/{HOSTILE}");
+    let value = serde_json::json!({ "kind": HOSTILE }).to_string();
     server.client().call(&put(key.clone(), value.clone()));
     server.client().call(&put(format!("/registry/{HOSTILE}/b"), "\u{9b}\x1b"));
     for format in ["simple", "table", "fields", "json"] {

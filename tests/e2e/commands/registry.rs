@@ -126,7 +126,8 @@ fn backups_give_the_same_output_as_the_server() {
     server.client().call(&put("/registry/minions/pi", stored("Node", &[field(1, field(1, "a".repeat(20_000)))])));
     server.client().call(&compact(5));
     let backup = Snapshot::of(&server);
-    let (bytes, gzipped) = (fs::read(&backup.path).unwrap(), format!("{}.gz", backup.path));
+    let bytes = fs::read(&backup.path).unwrap();
+    let gzipped = format!("{}.gz", backup.path);
     let mut encoder = flate2::write::GzEncoder::new(fs::File::create(&gzipped).unwrap(), flate2::Compression::fast());
     encoder.write_all(&bytes).unwrap();
     encoder.finish().unwrap();

@@ -17,7 +17,8 @@ fn waiters_fail_as_soon_as_their_lease_ends() {
     let (_server, client) = start_with_leases(2);
     client.call(&lock("l", 1));
     client.call(&campaign("e", 1, "a"));
-    let (mut waiter, mut candidate) = (enqueue(&client, &lock("l", 2), "l", 2), enqueue(&client, &campaign("e", 2, "b"), "e", 2));
+    let mut waiter = enqueue(&client, &lock("l", 2), "l", 2);
+    let mut candidate = enqueue(&client, &campaign("e", 2, "b"), "e", 2);
     client.call(&LeaseRevokeRequest { id: 2 });
     assert_eq!([waiter.end(), candidate.end()], [unknown("mutex: session is expired"), unknown("election: not leader")]);
 }
@@ -48,7 +49,8 @@ fn thousands_of_waiters_share_a_connection_with_unlock() {
 #[test]
 fn call_cancelled_during_its_put_leaves_no_key() {
     let cluster = start_cluster(&[]);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     let lease = cluster.call_with_retry(leader, &grant(TTL_SECS, 0)).id;
     cluster.call_with_retry(leader, &put("l/holder", ""));
     let mut events = Watch::open(&cluster.server(leader).client());
@@ -88,7 +90,8 @@ fn cancellation_never_deletes_the_key_of_a_retry() {
 #[test]
 fn waiter_and_observer_survive_a_compacted_release() {
     let mut cluster = start_cluster(&["--snapshot-catchup-entries=5"]);
-    let (leader, member) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let member = cluster.follower();
     let client = cluster.server(member).client();
     let lease = cluster.call_with_retry(leader, &grant(TTL_SECS, 0)).id;
     cluster.call_with_retry(leader, &put("e/first", "a"));

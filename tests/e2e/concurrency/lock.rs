@@ -64,7 +64,8 @@ fn contenders_exclude_each_other() {
     let is_held = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for lease in 1..=4 {
-            let (client, is_held) = (client.clone(), &is_held);
+            let client = client.clone();
+            let is_held = &is_held;
             scope.spawn(move || {
                 for _ in 0..20 {
                     let locked = client.call(&lock("l", lease));
@@ -119,7 +120,8 @@ fn lock_is_shared_with_etcdctl() {
 #[test]
 fn waiter_survives_compaction_and_leader_changes() {
     let mut cluster = start_cluster(&[]);
-    let (old_leader, member) = (cluster.leader(), cluster.follower());
+    let old_leader = cluster.leader();
+    let member = cluster.follower();
     let client = cluster.server(member).client();
     let [holder, waiting] = [(); 2].map(|()| cluster.call_with_retry(member, &grant(TTL_SECS, 0)).id);
     let held = cluster.call_with_retry(member, &lock("l", holder)).key;

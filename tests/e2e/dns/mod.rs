@@ -200,7 +200,9 @@ fn system_cluster_forms_on_local_names() {
 #[test]
 fn system_commands_resolve_local_names_from_every_source() {
     let Some(network) = Network::enter() else { return };
-    let (dns, v4, v6) = (NameServer::unicast(), NameServer::multicast_v4(), NameServer::multicast_v6());
+    let dns = NameServer::unicast();
+    let v4 = NameServer::multicast_v4();
+    let v6 = NameServer::multicast_v6();
     network.replace("hosts", "127.0.0.1 localhost hosts.local\n");
     dns.set(&["unicast.local"], ADDRESS);
     v4.set(&["lossy.local", "both.local"], ADDRESS);

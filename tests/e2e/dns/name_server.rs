@@ -106,7 +106,8 @@ fn serve(socket: &Arc<UdpSocket>, zone: &Weak<Mutex<Zone>>) {
         let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
         let mut zone = zone.lock().unwrap();
         if let Some(response) = zone.respond(&buffer[..length], true) {
-            let (socket, delay) = (socket.clone(), zone.delay);
+            let socket = socket.clone();
+            let delay = zone.delay;
             thread::spawn(move || {
                 thread::sleep(delay);
                 let _ = socket.send_to(&response, from);

@@ -60,7 +60,8 @@ impl Network {
 
     /// Replaces a file in `/etc`, inside the mount namespace.
     pub fn replace(&self, name: &str, text: &str) {
-        let (source, target) = (self.dir.path().join(name), Path::new("/etc").join(name));
+        let source = self.dir.path().join(name);
+        let target = Path::new("/etc").join(name);
         let is_mounted = source.exists();
         fs::write(&source, text).unwrap();
         if !is_mounted {

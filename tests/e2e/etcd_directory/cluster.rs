@@ -84,7 +84,8 @@ fn soak_three_members_of_older_releases() {
 fn soak_changed_membership_is_kept() {
     for etcd in [&OLDER_ETCDS[..], &["etcd"]].concat() {
         let mut cluster = populated_cluster(etcd, 3, &["--snapshot-count=10", "--strict-reconfig-check=false"]);
-        let (voter, learner) = (cluster.prepare(Address::free()), cluster.prepare(Address::free()));
+        let voter = cluster.prepare(Address::free());
+        let learner = cluster.prepare(Address::free());
         cluster.join(voter, true);
         cluster.promote(voter);
         cluster.remove(0);

@@ -29,7 +29,8 @@ fn v2_entry(method: &str, path: &str) -> Vec<u8> {
 
 /// A sole voter whose database includes entry 2, which put the key `stored`.
 fn member(minor: u8) -> EtcdFiles {
-    let (mut files, json) = (EtcdFiles::new(minor), member_json(&free_url(), false));
+    let mut files = EtcdFiles::new(minor);
+    let json = member_json(&free_url(), false);
     files.conf_change(1, 1, ADD_VOTER, MEMBER, &json);
     files.entry(2, 2, &put_entry("stored"));
     files.hard_state(2, 2);
@@ -108,7 +109,8 @@ fn database_may_be_ahead_of_the_wal() {
 #[test]
 fn refused_membership_changes_stay_refused() {
     for minor in [5, 7] {
-        let (mut files, [first, second, moved]) = (member(minor), [(); 3].map(|()| free_url()));
+        let mut files = member(minor);
+        let [first, second, moved] = [(); 3].map(|()| free_url());
         if minor == 5 {
             // A restore leaves the members of the old cluster in the database.
             files.put("members", "99", member_json(&free_url(), false));

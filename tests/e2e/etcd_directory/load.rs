@@ -29,10 +29,12 @@ impl Drop for SetOnDrop<'_> {
 /// Writes through each of `writers` concurrently, and calls `stop` while they do. With `is_restricted`, every writer also sends
 /// puts that are denied.
 pub fn write_until_stopped(writers: Vec<Client>, is_restricted: bool, stop: impl FnOnce()) -> Acknowledged {
-    let (acknowledged, is_stopped) = (Mutex::new(Vec::new()), AtomicBool::new(false));
+    let acknowledged = Mutex::new(Vec::new());
+    let is_stopped = AtomicBool::new(false);
     let write = |writer: usize, client: Client| {
         for n in (0..).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
-            let (key, value) = (format!("{PREFIX}{writer}/{}", n % 5), n.to_string());
+            let key = format!("{PREFIX}{writer}/{}", n % 5);
+            let value = n.to_string();
             if let Ok(response) = client.try_call(&put(&key, &value)) {
                 acknowledged.lock().unwrap().push((key, value, response.revision()));
             }

@@ -110,7 +110,8 @@ fn soak_v2_keys_are_refused_until_they_are_deleted() {
     for etcd in &OLDER_ETCDS[..2] {
         let mut server = populated(etcd, &["--enable-v2=true"]);
         let v2 = |server: &Server, args: &[&str]| {
-            let (etcdctl, endpoints) = (oracle("etcdctl34"), format!("--endpoints={}", server.url()));
+            let etcdctl = oracle("etcdctl34");
+            let endpoints = format!("--endpoints={}", server.url());
             run(Path::new("env"), &[&["ETCDCTL_API=2", etcdctl.to_str().unwrap(), &endpoints], args].concat()).success();
         };
         v2(&server, &["set", "/flannel/config", "{}"]);
@@ -175,7 +176,8 @@ fn self_signed_certificate_of_etcd_is_reused() {
     let urls =
         ["--listen-peer-urls=", "--initial-advertise-peer-urls=", "--initial-cluster=a="].map(|flag| flag.to_owned() + &url);
     let mut server = populated("etcd", &["--peer-auto-tls", "--name=a", &urls[0], &urls[1], &urls[2]]);
-    let (expected, key) = (dump(&server.client()), server.data_dir().join("fixtures/peer/key.pem"));
+    let expected = dump(&server.client());
+    let key = server.data_dir().join("fixtures/peer/key.pem");
     let original = fs::read(&key).unwrap();
     server.terminate();
     switch(&mut server);

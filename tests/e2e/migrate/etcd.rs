@@ -51,14 +51,16 @@ fn snapshots_of_every_version() {
 #[test]
 fn killed_etcd_and_back() {
     let mut etcd = populated_etcd();
-    let (expected, header) = (dump(&etcd.client()), etcd.client().call(&key("a")).header.unwrap());
+    let expected = dump(&etcd.client());
+    let header = etcd.client().call(&key("a")).header.unwrap();
     assert_refused(etcd.data_dir(), &[], "in use");
     etcd.kill();
     assert_refused(&etcd.data_dir().join("member/snap/db"), &[], "Name the whole data directory");
     assert_refused(etcd.data_dir(), &["--drop-history"], "applies only to kine's SQLite file");
     assert_refused(etcd.data_dir(), &["--quota-backend-bytes=1000"], "exceeds the quota");
 
-    let (mut bramble, before) = (Server::builder().ports(etcd.ports()).prepare(), fingerprint(etcd.data_dir()));
+    let mut bramble = Server::builder().ports(etcd.ports()).prepare();
+    let before = fingerprint(etcd.data_dir());
     migrate(&etcd.data_dir().join("member"), &bramble, &["--dry-run"]).success();
     assert!(!bramble.data_dir().exists());
     migrate(etcd.data_dir(), &bramble, &[]).success();
@@ -73,7 +75,8 @@ fn killed_etcd_and_back() {
 
 #[test]
 fn outdated_target_is_not_reported_as_migrated() {
-    let (mut etcd, bramble) = (populated_etcd(), Server::builder().prepare());
+    let mut etcd = populated_etcd();
+    let bramble = Server::builder().prepare();
     etcd.terminate();
     migrate(etcd.data_dir(), &bramble, &[]).success();
     assert!(migrate(etcd.data_dir(), &bramble, &[]).success().contains("Already migrated"));

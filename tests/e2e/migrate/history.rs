@@ -50,7 +50,8 @@ pub fn compact_like_apiserver(client: &Client, revision: i64) {
 pub fn dump(client: &Client) -> String {
     let last = client.call(&key(LAST_KEY));
     let mut text = format!("revision {}\n", last.revision());
-    let (mut revision, mut newer) = (last.revision(), Vec::new());
+    let mut revision = last.revision();
+    let mut newer = Vec::new();
     while let Some(kvs) = read_at(client, revision) {
         writeln!(text, "at {revision}: {} keys", kvs.len()).unwrap();
         kvs.iter().filter(|kv| !newer.contains(*kv)).for_each(|kv| writeln!(text, "  {}", describe(kv)).unwrap());
@@ -61,7 +62,8 @@ pub fn dump(client: &Client) -> String {
     watch.create(WatchCreateRequest { start_revision: revision + 2, prev_kv: true, ..watch_prefix("/registry/") });
     while revision < last.kvs[0].mod_revision {
         for event in watch.recv().events {
-            let (kind, kv) = (event.r#type().as_str_name(), event.kv.unwrap());
+            let kind = event.r#type().as_str_name();
+            let kv = event.kv.unwrap();
             let previous = event.prev_kv.map(|kv| (kv.mod_revision, crc32c::crc32c(&kv.value)));
             writeln!(text, "{kind} {:?} at {}, after {previous:?}", kv.key, kv.mod_revision).unwrap();
             revision = kv.mod_revision;
@@ -87,7 +89,8 @@ fn read_at(client: &Client, revision: i64) -> Option<Vec<KeyValue>> {
 fn describe(kv: &KeyValue) -> String {
     let KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
     let version = if key == COMPACT_REV_KEY { format!(" version {version}") } else { String::new() };
-    let (length, crc) = (value.len(), crc32c::crc32c(value));
+    let length = value.len();
+    let crc = crc32c::crc32c(value);
     format!("{key:?} create {create_revision} mod {mod_revision}{version} lease {lease}, {length} bytes, CRC {crc:08x}")
 }
 

@@ -43,7 +43,8 @@ fn assert_refuses_to_start(server: &mut Server) {
 
 #[test]
 fn a_second_run_completes_a_killed_one() {
-    let (fixture, mut server) = (Fixture::killed(), Server::builder().prepare());
+    let fixture = Fixture::killed();
+    let mut server = Server::builder().prepare();
     for step in ["Checking", "Converting", "Comparing"] {
         if kill(start_until(step, &fixture.database, &server), &mut server) {
             break;
@@ -56,7 +57,8 @@ fn a_second_run_completes_a_killed_one() {
 
 #[test]
 fn killed_just_before_the_commit_with_a_separate_wal_dir() {
-    let (fixture, wal_dir) = (Fixture::killed(), tempfile::tempdir().unwrap());
+    let fixture = Fixture::killed();
+    let wal_dir = tempfile::tempdir().unwrap();
     let mut server = Server::builder().flag(format!("--wal-dir={}", wal_dir.path().display())).prepare();
     migrate(&fixture.database, &server, &[]).success();
     fs::rename(server.data_dir().join("member"), server.data_dir().join("member.restoring")).unwrap();
@@ -73,7 +75,8 @@ fn killed_just_before_the_commit_with_a_separate_wal_dir() {
 
 #[test]
 fn killed_just_after_the_commit() {
-    let (fixture, server) = (Fixture::killed(), Server::builder().prepare());
+    let fixture = Fixture::killed();
+    let server = Server::builder().prepare();
     migrate(&fixture.database, &server, &[]).success();
     let before = fingerprint(server.data_dir());
     assert!(migrate(&fixture.database, &server, &[]).success().contains("Already migrated"));

@@ -34,7 +34,8 @@ fn migrate(from: &Path, server: &Server, flags: &[&str]) -> Output {
 #[track_caller]
 fn migrated(from: &Path) -> Server {
     let dir = if from.is_dir() { from } else { from.parent().unwrap() };
-    let (mut server, before) = (Server::builder().prepare(), fingerprint(dir));
+    let mut server = Server::builder().prepare();
+    let before = fingerprint(dir);
     migrate(from, &server, &[]).success();
     assert_eq!(fingerprint(dir), before);
     server.restart();

@@ -98,7 +98,8 @@ fn database_in_use() {
 
 #[test]
 fn database_that_changes_during_the_migration() {
-    let (fixture, server) = (Fixture::clean(), Server::builder().prepare());
+    let fixture = Fixture::clean();
+    let server = Server::builder().prepare();
     let args = [format!("--data-dir={}", server.data_dir().display())];
     let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
     let options = Options { from: fixture.database.clone(), ..Options::default() };
@@ -138,7 +139,8 @@ fn data_above_the_quota() {
 
 #[test]
 fn target_with_data() {
-    let (fixture, mut server) = (Fixture::clean(), Server::start());
+    let fixture = Fixture::clean();
+    let mut server = Server::start();
     server.terminate();
     let before = fingerprint(server.data_dir());
     for flags in [&["--dry-run"][..], &[]] {

@@ -16,7 +16,8 @@ use crate::support::wait::until;
 #[test]
 #[ignore = "soak test: make soak SUITE=migrate"]
 fn soak_every_revision_equals_kine() {
-    let (mut random, mut kine) = (Random::from_env(), Kine::start());
+    let mut random = Random::from_env();
+    let mut kine = Kine::start();
     for round in 0..env_number::<u64>("N").unwrap_or(6) {
         populate(&kine.client(), &mut random, 600, 20 << (round % 3));
         let expected = dump(&kine.client());
@@ -34,9 +35,11 @@ fn soak_every_revision_equals_kine() {
 #[test]
 #[ignore = "soak test: make soak SUITE=migrate"]
 fn soak_kine_killed_under_load_loses_nothing() {
-    let (mut random, mut kine) = (Random::from_env(), Kine::start());
+    let mut random = Random::from_env();
+    let mut kine = Kine::start();
     for round in 0..env_number::<u64>("N").unwrap_or(6) {
-        let (writer, reader) = (kine.client(), kine.client());
+        let writer = kine.client();
+        let reader = kine.client();
         let enough = reader.call(&key("a")).revision() + 50 + random.below(400).cast_signed();
         let acknowledged = std::thread::scope(|scope| {
             let write = move |n: usize| writer.try_call(&put(format!("/registry/{round}/{n}"), "x".repeat(n * 37 % 9000))).ok();
@@ -58,13 +61,15 @@ fn soak_kine_killed_under_load_loses_nothing() {
 #[test]
 #[ignore = "soak test: make soak SUITE=migrate"]
 fn soak_migration_killed_at_random_moments() {
-    let (mut random, mut kine) = (Random::from_env(), Kine::start());
+    let mut random = Random::from_env();
+    let mut kine = Kine::start();
     populate(&kine.client(), &mut random, 600, 50);
     kine.kill();
     let started = Instant::now();
     let expected = migrated(&kine.database()).client().call(&everything());
     let duration = started.elapsed().as_micros() as u64;
-    let (rounds, mut interrupted) = (env_number::<u64>("N").unwrap_or(6) * 5, 0);
+    let rounds = env_number::<u64>("N").unwrap_or(6) * 5;
+    let mut interrupted = 0;
     for _ in 0..rounds {
         let mut server = Server::builder().prepare();
         let migration = start_until("Checking", &kine.database(), &server);

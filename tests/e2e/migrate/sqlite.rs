@@ -41,7 +41,8 @@ fn clients_continue_where_they_were() {
 
 #[test]
 fn report_has_the_counts_and_the_next_step() {
-    let (fixture, mut server) = (Fixture::clean(), Server::builder().prepare());
+    let fixture = Fixture::clean();
+    let mut server = Server::builder().prepare();
     let dry_run = migrate(&fixture.dir.path().join("db"), &server, &["--dry-run"]).success();
     assert!(!server.data_dir().exists());
     let real = migrate(&fixture.database, &server, &[]);
@@ -94,7 +95,8 @@ fn ids_of_deleted_rows_are_not_used_again() {
 
 #[test]
 fn three_members_form_one_cluster() {
-    let (fixture, ports) = (Fixture::killed(), [(); 3].map(|()| Ports::free()));
+    let fixture = Fixture::killed();
+    let ports = [(); 3].map(|()| Ports::free());
     let cluster = [0, 1, 2].map(|n| format!("pi{n}=http://127.0.0.1:{}", ports[n].peer)).join(",");
     let mut servers = [0, 1, 2].map(|n| {
         Server::builder().ports(ports[n]).flag(format!("--name=pi{n}")).flag(format!("--initial-cluster={cluster}")).prepare()
@@ -114,7 +116,8 @@ fn system_root_gives_the_files_to_the_directory_owner() {
     if !rustix::process::geteuid().is_root() {
         return skipped("changing a file's owner needs root");
     }
-    let (fixture, server) = (Fixture::killed(), Server::builder().prepare());
+    let fixture = Fixture::killed();
+    let server = Server::builder().prepare();
     fs::create_dir(server.data_dir()).unwrap();
     chown(server.data_dir(), Some(61_234), Some(61_235)).unwrap();
     migrate(&fixture.database, &server, &[]).success();

@@ -37,10 +37,12 @@ fn assert_only_info(log: &str) {
 #[test]
 fn kubeadm_static_pod_starts() {
     let dir = tempfile::tempdir().unwrap();
-    let (metrics, peer) = (free_port(), free_port());
+    let metrics = free_port();
+    let peer = free_port();
     let mut server = Server::builder().binary(as_etcd(dir.path())).security(Security::Mutual).prepare();
     let certs = server.certs().unwrap().clone();
-    let ((cert, key), ca) = (certs.pair("server"), certs.ca());
+    let (cert, key) = certs.pair("server");
+    let ca = certs.ca();
     for flag in [
         "--feature-gates=InitialCorruptCheck=true".to_owned(),
         format!("--listen-peer-urls=https://127.0.0.1:{peer}"),
@@ -68,8 +70,12 @@ fn rke2_config_file_starts_and_overrides_flags() {
     let dir = tempfile::tempdir().unwrap();
     let certs = Certs::create(&dir.path().join("tls"));
     let [client, http, metrics, peer] = [(); 4].map(|()| free_port());
-    let ((cert, key), ca) = (certs.pair("server"), certs.ca());
-    let (cert, key, ca, data) = (cert.display(), key.display(), ca.display(), dir.path().join("db").display().to_string());
+    let (cert, key) = certs.pair("server");
+    let ca = certs.ca();
+    let cert = cert.display();
+    let key = key.display();
+    let ca = ca.display();
+    let data = dir.path().join("db").display().to_string();
     let file = dir.path().join("config");
     let security = format!("  cert-file: {cert}\n  client-cert-auth: true\n  key-file: {key}\n  trusted-ca-file: {ca}\n");
     let text = format!(

@@ -25,7 +25,8 @@ struct ConsoleServer {
 impl ConsoleServer {
     /// Starts the server and waits until it serves a request.
     fn start(stderr: impl Into<Stdio>) -> ConsoleServer {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_port();
         let child = Command::new(under_test())
             .arg(format!("--listen-client-urls=http://127.0.0.1:{port}"))
             .arg(format!("--advertise-client-urls=http://127.0.0.1:{port}"))

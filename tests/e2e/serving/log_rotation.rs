@@ -18,7 +18,8 @@ fn names(dir: &Path) -> Vec<String> {
 #[test]
 fn full_log_is_rotated_compressed_and_pruned() {
     let dir = tempfile::tempdir().unwrap();
-    let (log, earlier) = (dir.path().join("server.log"), "earlier\n".repeat(150_000));
+    let log = dir.path().join("server.log");
+    let earlier = "earlier\n".repeat(150_000);
     fs::write(&log, &earlier).unwrap();
     for old in ["server-2001-01-01T00-00-00.000.log", "server-2002-01-01T00-00-00.000.log.gz", "server-notes.log"] {
         fs::write(dir.path().join(old), "").unwrap();

@@ -38,9 +38,11 @@ fn invalid_tls_files_are_reported() {
     let certs = Certs::create(&dir.path().join("certs"));
     let other = Certs::create(&dir.path().join("other"));
     let (cert, key) = certs.pair("server");
-    let (cert, key) = (cert.display().to_string(), key.display().to_string());
+    let cert = cert.display().to_string();
+    let key = key.display().to_string();
     let other_key = other.pair("server").1.display().to_string();
-    let (empty, nowhere) = (dir.path().join("empty").display().to_string(), dir.path().join("nowhere").display().to_string());
+    let empty = dir.path().join("empty").display().to_string();
+    let nowhere = dir.path().join("nowhere").display().to_string();
     fs::write(&empty, "").unwrap();
     let malformed = dir.path().join("malformed").display().to_string();
     fs::write(&malformed, fs::read_to_string(&cert).unwrap().replace('M', "!")).unwrap();
@@ -149,7 +151,8 @@ fn wal_dir_cannot_be_shared() {
 /// A client that has seen later revisions than the backup must not mistake new events for those.
 #[test]
 fn restored_backup_never_reuses_revisions() {
-    let (mut server, dir) = (Server::start(), tempfile::tempdir().unwrap());
+    let mut server = Server::start();
+    let dir = tempfile::tempdir().unwrap();
     let copy = |from: &Path, to: &Path| {
         let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap();
         assert!(copied.success());

@@ -112,7 +112,9 @@ fn abstract_socket_is_notified() {
 
 #[test]
 fn waiting_for_peers_is_reported() {
-    let (dir, ports, other) = (tempfile::tempdir().unwrap(), Ports::free(), free_port());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::free();
+    let other = free_port();
     let cluster = format!("--initial-cluster=m1=http://127.0.0.1:{},m2=http://127.0.0.1:{other}", ports.peer);
     let (manager, server) = Manager::of(Server::builder().ports(ports).flag(cluster), dir.path());
     let mut server = server.prepare();

@@ -144,7 +144,8 @@ impl Cluster {
             if member.core.is_none() {
                 break;
             }
-            let (seq, then) = (persist.seq, std::mem::take(&mut persist.send_then));
+            let seq = persist.seq;
+            let then = std::mem::take(&mut persist.send_then);
             member.disk.write(persist);
             self.send(then);
             self.feed(id, Event::Persisted(seq));
@@ -197,7 +198,8 @@ impl Cluster {
     pub fn send_snapshot(&mut self, from: u64, to: u64) {
         let source = &self.members[&from];
         let Some(core) = &source.core else { return };
-        let (last, term) = (source.disk.base, core.term());
+        let last = source.disk.base;
+        let term = core.term();
         let covered = |entry: &&Entry| entry.id.index <= last.index;
         self.snapshot_data.insert(last, source.applied.iter().filter(covered).cloned().collect());
         let body = Body::Snapshot { last, conf: source.disk.conf.clone() };

@@ -54,7 +54,8 @@ impl Simulation {
         let mut cluster = Cluster::new(seed);
         cluster.max_append_bytes = 256;
         let random = SimRandom::new(seed);
-        let (history, leaders) = (BTreeMap::new(), BTreeMap::new());
+        let history = BTreeMap::new();
+        let leaders = BTreeMap::new();
         let mut simulation = Simulation { seed, random, cluster, history, leaders, reads: Vec::new(), proposals: 0 };
         let voters = 1 + simulation.random.below(MEMBERS);
         let conf = ConfState { voters: (1..=voters).map(MemberId).collect(), learners: Vec::new() };

@@ -155,7 +155,9 @@ impl RaftRunner {
             let leader = core.leader().map_or("none".into(), |leader| leader.to_string());
             let role = if core.is_leader() { " (leads)" } else { "" };
             let disk = show_entries(&member.disk.entries);
-            let (term, committed, base) = (core.term(), core.committed(), core.base());
+            let term = core.term();
+            let committed = core.committed();
+            let base = core.base();
             lines.push(format!("{id}: term={term} leader={leader}{role} committed={committed} base={base} disk={disk}"));
         }
         self.0.trace.extend(lines);

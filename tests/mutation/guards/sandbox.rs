@@ -85,7 +85,8 @@ impl Sandbox {
     /// Copies `part` recursively. Unchanged files are not rewritten, so cargo does not rebuild
     /// them.
     fn copy(&self, part: &Path) -> io::Result<()> {
-        let (from, to) = (self.tree.join(part), self.root.join(part));
+        let from = self.tree.join(part);
+        let to = self.root.join(part);
         if part == Path::new(LINKED) {
             if to.symlink_metadata().is_err() {
                 std::os::unix::fs::symlink(from, to)?;
@@ -127,7 +128,8 @@ impl Sandbox {
         for (number, guard) in guards.iter().enumerate().filter(|(_, guard)| guard.file.starts_with("src")) {
             by_file.entry(&guard.file).or_default().push((number, guard));
         }
-        let (mut switched, mut files) = (BTreeSet::new(), Vec::new());
+        let mut switched = BTreeSet::new();
+        let mut files = Vec::new();
         for (file, guards) in by_file {
             let (mut text, numbers) = switches::insert(&fs::read_to_string(self.root.join(file)).unwrap(), &guards);
             if file == root {

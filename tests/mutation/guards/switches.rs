@@ -22,9 +22,11 @@ pub fn insert(text: &str, guards: &[(usize, &Guard)]) -> (String, Vec<usize>) {
     let mut bodies: Vec<_> =
         guards.iter().filter_map(|(number, guard)| Some((body_around(text, guard.span(text)?)?, *number, guard))).collect();
     bodies.sort_by_key(|(body, ..)| body.start);
-    let (mut switched, mut copied) = (String::new(), 0);
+    let mut switched = String::new();
+    let mut copied = 0;
     for (body, number, guard) in &bodies {
-        let (before, mutated) = (&text[copied..body.start], guard.apply_to(&text[body.clone()]));
+        let before = &text[copied..body.start];
+        let mutated = guard.apply_to(&text[body.clone()]);
         let _ = write!(switched, "{before} if *crate::BROKEN == Some({number}) {{ return {{ {mutated}\n}}; }}");
         copied = body.start;
     }

@@ -147,7 +147,8 @@ fn replay_and_mutate(name: &str) {
     let mut random = Random::from_seed(std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number")));
     let (mutations, time_limit) =
         env_number("FUZZ_SECONDS").map_or((MUTATIONS, TIME_LIMIT), |seconds| (u64::MAX, Duration::from_secs(seconds)));
-    let (started, mut runs) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut runs = 0;
     while runs < mutations && started.elapsed() <= time_limit {
         runner.run(&mutated(&corpus, &mut random));
         runs += 1;

@@ -30,7 +30,8 @@ const CLIENT_ADDR: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 /// Opens a watch and sends half of a put.
 fn start_calls(wire: &mut Wire) {
     let mut bytes = wire::preface(wire::MAX_WINDOW);
-    let (watching, putting) = (wire.stream(), wire.stream());
+    let watching = wire.stream();
+    let putting = wire.stream();
     bytes.extend(frame(HEADERS, END_HEADERS, watching, &wire::call(WATCH)));
     bytes.extend(frame(DATA, 0, watching, &create(watch("bystander"))));
     bytes.extend(frame(HEADERS, END_HEADERS, putting, &wire::call(PutRequest::PATH)));

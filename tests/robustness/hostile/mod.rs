@@ -123,7 +123,8 @@ fn with_bystander<T>(bystander: &mut Bystander, work: impl FnOnce() -> T) -> T {
             self.0.store(true, Ordering::Relaxed);
         }
     }
-    let (stop, rounds) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let stop = AtomicBool::new(false);
+    let rounds = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let other = scope.spawn(|| bystander.until(&stop, &rounds));
         let on_end = Stop(&stop);

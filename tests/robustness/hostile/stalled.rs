@@ -131,7 +131,8 @@ pub fn stall(victim: &Victim<'_>, script: &Script, n: usize) -> (Option<Wire>, O
 #[test]
 fn stalled_readers_are_bounded_together_and_evicted() {
     const NONE_EVICTED: &str = "\nbramble_evicted_connections_total{reason=\"stalled\"} 0\n";
-    let (server, script) = (server(Security::Plain), unread(0, RangeRequest::PATH, &key("large/0")));
+    let server = server(Security::Plain);
+    let script = unread(0, RangeRequest::PATH, &key("large/0"));
     assert!(http::get(&server, "/metrics").body.contains(NONE_EVICTED));
     withstands(&server, "rows without window", 64 * MIB, |victim| {
         let connections: Vec<_> = (0..200).map(|n| stall(victim, &script, n)).collect();

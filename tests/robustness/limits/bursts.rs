@@ -109,7 +109,8 @@ fn websocket(server: &Server, path: &str, message: &str) -> TcpStream {
     // One text frame with a 64-bit length and a mask of zeros.
     let header = [&[0x81, 0xff][..], &(message.len() as u64).to_be_bytes(), &[0; 4]].concat();
     socket.write_all(&[handshake.as_bytes(), &header, message.as_bytes()].concat()).unwrap();
-    let (mut response, mut buffer) = (String::new(), [0; 1024]);
+    let mut response = String::new();
+    let mut buffer = [0; 1024];
     while !response.contains("revision") {
         let count = socket.read(&mut buffer).unwrap();
         assert!(count > 0, "{response}");
@@ -155,9 +156,11 @@ fn gateway_bursts_are_slowed() {
 #[test]
 fn interleaved_json_bodies_are_slowed() {
     const FRAME_BYTES: usize = 4096;
-    let (server, body) = (server_with_least_memory(), json(&put("k", vec![b'x'; 13_000])));
+    let server = server_with_least_memory();
+    let body = json(&put("k", vec![b'x'; 13_000]));
     for length in [field(0, "content-length", body.len().to_string().as_bytes()), Vec::new()] {
-        let (mut wire, streams) = (Wire::with_preface(&server.target()), (0..200).map(|n| 2 * n + 1));
+        let mut wire = Wire::with_preface(&server.target());
+        let streams = (0..200).map(|n| 2 * n + 1);
         // POST and http are in the static table.
         let block = [vec![0x83, 0x86], field(0, ":authority", b"127.0.0.1"), field(0, ":path", b"/v3/kv/put"), length].concat();
         let mut bytes: Vec<u8> = streams.clone().flat_map(|stream| frame(HEADERS, END_HEADERS, stream, &block)).collect();

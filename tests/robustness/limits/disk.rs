@@ -43,7 +43,8 @@ fn put_until_refused(client: &Client, ledger: &mut BTreeMap<String, i64>) -> Sta
 /// Puts until more than `more` puts have succeeded. Rejections in between are expected, because
 /// space is freed gradually as checkpoints write the deletions.
 fn put_with_retries(client: &Client, ledger: &mut BTreeMap<String, i64>, more: usize) {
-    let (before, started) = (ledger.len(), Instant::now());
+    let before = ledger.len();
+    let started = Instant::now();
     until("the space of deleted values to be reused", || {
         assert_eq!(put_until_refused(client, ledger), no_space());
         (ledger.len() - before > more).then_some(())

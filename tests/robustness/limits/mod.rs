@@ -56,7 +56,9 @@ impl Latencies {
         self.0.sort();
         let at = |quantile: f64| self.0.get(((self.0.len() as f64 * quantile) as usize).min(self.0.len().saturating_sub(1)));
         let show = |time: Option<&Duration>| time.map_or("-".to_owned(), |time| format!("{:.1} ms", time.as_secs_f64() * 1e3));
-        let (p50, p99, max) = (show(at(0.5)), show(at(0.99)), show(self.0.last()));
+        let p50 = show(at(0.5));
+        let p99 = show(at(0.99));
+        let max = show(self.0.last());
         report(label, format!("{} calls, p50 {p50}, p99 {p99}, max {max}", self.0.len()));
     }
 }
@@ -72,9 +74,11 @@ fn with_concurrent_client<T>(server: &Server, label: &str, work: impl FnOnce() -
     }
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let (client, stop) = (server.client(), &stop);
+        let client = server.client();
+        let stop = &stop;
         let other = scope.spawn(move || {
-            let (mut puts, mut gets) = (Latencies::default(), Latencies::default());
+            let mut puts = Latencies::default();
+            let mut gets = Latencies::default();
             for n in 0.. {
                 puts.time(|| client.call(&put("beside", format!("{n}"))));
                 let read = gets.time(|| client.call(&key("beside")));

@@ -20,7 +20,8 @@ fn too_large() -> Status {
 
 /// Finds the largest size for which `accept` succeeds. Larger sizes must be rejected as too large.
 fn largest(accept: impl Fn(usize) -> Result<(), Status>) -> usize {
-    let (mut low, mut high) = (REQUEST_BYTES - 100, REQUEST_BYTES);
+    let mut low = REQUEST_BYTES - 100;
+    let mut high = REQUEST_BYTES;
     assert_eq!(accept(low), Ok(()));
     assert_eq!(accept(high), Err(too_large()));
     while high - low > 1 {

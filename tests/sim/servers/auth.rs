@@ -62,7 +62,8 @@ impl Auth {
     }
 
     fn random_change(&self, rng: &mut Rng) -> AuthChange {
-        let (user, role) = (rng.pick(&USERS).expect("there are users"), rng.pick(&ROLES).expect("there are roles"));
+        let user = rng.pick(&USERS).expect("there are users");
+        let role = rng.pick(&ROLES).expect("there are roles");
         let range = rng.pick(&RANGES).expect("there are ranges");
         match rng.below(20) {
             0 if self.may_disable => AuthChange::Disable(AuthDisableRequest {}),
@@ -71,7 +72,9 @@ impl Auth {
             4 => AuthChange::RoleDelete(AuthRoleDeleteRequest { role: role.into() }),
             5 => AuthChange::UserRevokeRole(AuthUserRevokeRoleRequest { name: user.into(), role: role.into() }),
             6..9 => {
-                let (role, key, range_end) = (role.into(), range.0.into(), range.1.into());
+                let role = role.into();
+                let key = range.0.into();
+                let range_end = range.1.into();
                 AuthChange::RoleRevokePermission(AuthRoleRevokePermissionRequest { role, key, range_end })
             }
             9..11 => add_user(user),
@@ -92,7 +95,8 @@ impl Auth {
         if !self.is_used || rng.permille(300) {
             return None;
         }
-        let (user, revision) = (rng.pick(&USERS).expect("there are users"), handle.auth_revision());
+        let user = rng.pick(&USERS).expect("there are users");
+        let revision = handle.auth_revision();
         Some(match rng.below(12) {
             0 => Caller::anonymous(),
             1 => Caller::user(user, revision - 1),

@@ -178,16 +178,19 @@ impl Request {
             prev_kv: true,
             ..PutRequest::default()
         };
-        let (mut claim, precedes_auth) = (None, handle.auth_revision() == 1);
+        let mut claim = None;
+        let precedes_auth = handle.auth_revision() == 1;
         let response: Pin<Box<dyn Future<Output = Response>>> = match op_kind.clone() {
             Operation::Put { key, lease: 0 } if caller.is_some() => {
-                let (request, caller) = (put(&key, 0), caller.unwrap_or_default());
+                let request = put(&key, 0);
+                let caller = caller.unwrap_or_default();
                 let success = vec![RequestOp { request: Some(Op::RequestPut(request.clone())) }];
                 claim = Some(Claim::new(&handle, caller.clone(), &TxnRequest { success, ..TxnRequest::default() }));
                 Box::pin(async move { Response::of(handle.put_as(&caller, request).await.map(into_response), Response::Put) })
             }
             Operation::Swap { keys, modified } if caller.is_some() => {
-                let (request, caller) = (swap(&keys, modified, [put(&keys[0], 0), put(&keys[1], 0)]), caller.unwrap_or_default());
+                let request = swap(&keys, modified, [put(&keys[0], 0), put(&keys[1], 0)]);
+                let caller = caller.unwrap_or_default();
                 claim = Some(Claim::new(&handle, caller.clone(), &request));
                 Box::pin(async move { Response::of(handle.txn_as(&caller, request).await.map(into_response), Response::Swap) })
             }
@@ -272,7 +275,8 @@ impl Request {
             facts.coverage.hit("a user's write completes");
         }
         let history = &mut facts.history;
-        let (operation, floor) = (self.operation, self.floor);
+        let operation = self.operation;
+        let floor = self.floor;
         let error = match (response, &self.op_kind) {
             (Response::Put(Ok(response)), Operation::Put { key, .. }) => {
                 let revision = response.header.unwrap_or_default().revision;

@@ -90,12 +90,14 @@ fn silent_leader_is_replaced_within_800_ms() {
     for seed in 1..=8 {
         let mut world = World::settled_with(seed, if seed % 4 == 0 { 5 } else { 3 });
         world.pass(seed * 37 * MILLI);
-        let (leader, follower) = (world.leader(), world.followers()[seed as usize % 2]);
+        let leader = world.leader();
+        let follower = world.followers()[seed as usize % 2];
         world.put(follower);
         world.pause(leader, 2 * SECOND);
         let took = world.put(follower);
         assert!(took < 800 * MILLI, "seed {seed}: writes paused for {took} µs");
-        let (revision, term) = (world.facts.history.current(), world.highest_term());
+        let revision = world.facts.history.current();
+        let term = world.highest_term();
         world.pass(4 * SECOND);
         assert_eq!((world.facts.history.current(), world.highest_term()), (revision, term), "seed {seed}");
     }
@@ -105,7 +107,8 @@ fn silent_leader_is_replaced_within_800_ms() {
 fn killed_leader_is_replaced_at_once() {
     for seed in 1..=4 {
         let mut world = World::settled_with(seed, if seed == 4 { 5 } else { 3 });
-        let (leader, follower) = (world.leader(), world.followers()[0]);
+        let leader = world.leader();
+        let follower = world.followers()[0];
         world.end(leader, false);
         let took = world.put(follower);
         assert!(took < 300 * MILLI, "seed {seed}: writes paused for {took} µs");
@@ -117,8 +120,11 @@ fn killed_leader_is_replaced_at_once() {
 fn late_message_from_a_killed_leader_does_not_end_fast_failover() {
     for seed in 1..=4 {
         let mut world = World::settled_with(seed, 3);
-        let (leader, followers, term) = (world.leader(), world.followers(), Term(world.highest_term()));
-        let (from, to) = (world.machines[&leader].member.unwrap(), world.machines[&followers[0]].member.unwrap());
+        let leader = world.leader();
+        let followers = world.followers();
+        let term = Term(world.highest_term());
+        let from = world.machines[&leader].member.unwrap();
+        let to = world.machines[&followers[0]].member.unwrap();
         world.end(leader, false);
         while world.machines[&followers[0]].running.as_ref().unwrap().server.raft().unwrap().leader() == Some(from) {
             world.pass(MILLI / 20);
@@ -134,7 +140,8 @@ fn late_message_from_a_killed_leader_does_not_end_fast_failover() {
 fn leader_that_resumes_during_the_election_leaves_no_long_gap() {
     for seed in 1..=12 {
         let mut world = World::calm(seed, 3, &[Timing::Default]);
-        let (leader, follower) = (world.leader(), world.followers()[0]);
+        let leader = world.leader();
+        let follower = world.followers()[0];
         world.put(follower);
         world.pause(leader, (596 + 2 * seed) * MILLI);
         let took = world.put(follower) + world.put(follower);
@@ -145,7 +152,8 @@ fn leader_that_resumes_during_the_election_leaves_no_long_gap() {
 #[test]
 fn explicit_timeouts_are_kept() {
     let mut world = World::calm(1, 3, &[Timing::Short]);
-    let (leader, follower) = (world.leader(), world.followers()[0]);
+    let leader = world.leader();
+    let follower = world.followers()[0];
     world.put(follower);
     world.pause(leader, 10 * SECOND);
     assert!(world.put(follower) > 800 * MILLI);
@@ -164,7 +172,8 @@ fn stalls_starvation_and_jitter_cause_no_election() {
             // Every member loses the CPU for up to 150 ms at a time, and one follower for much longer.
             world.pause(world.followers()[0], 2 * SECOND);
             for _ in 0..10 {
-                let (id, time) = (world.rng.between(1, 4), world.rng.below(150 * MILLI));
+                let id = world.rng.between(1, 4);
+                let time = world.rng.below(150 * MILLI);
                 if world.machines[&id].paused_until <= world.now {
                     world.pause(id, time);
                 }
@@ -181,7 +190,9 @@ fn stalls_starvation_and_jitter_cause_no_election() {
 fn one_election_suffices_when_each_sync_takes_two_seconds() {
     for seed in 1..=6 {
         let mut world = World::settled_with(seed, if seed % 3 == 0 { 5 } else { 3 });
-        let (leader, follower, term) = (world.leader(), world.followers()[0], world.highest_term());
+        let leader = world.leader();
+        let follower = world.followers()[0];
+        let term = world.highest_term();
         world.plan.sync_time = 2 * SECOND;
         world.pause(leader, 60 * SECOND);
         world.wait_until(6 * SECOND, |world| world.leaders().len() == 2);
@@ -203,7 +214,8 @@ fn first_election_completes_when_each_sync_takes_two_seconds() {
 #[test]
 fn leader_with_a_blocked_event_loop_has_the_election_timeout() {
     let mut world = World::calm(1, 3, &[Timing::Default]);
-    let (leader, term) = (world.leader(), world.highest_term());
+    let leader = world.leader();
+    let term = world.highest_term();
     world.blocked_loop = Some(leader);
     world.pass(4 * SECOND);
     assert_eq!(world.highest_term(), term);
@@ -213,7 +225,8 @@ fn leader_with_a_blocked_event_loop_has_the_election_timeout() {
 #[test]
 fn upgraded_followers_keep_a_leader_of_the_first_release() {
     let mut world = World::calm(1, 3, &[Timing::FirstRelease]);
-    let (leader, term) = (world.leader(), world.highest_term());
+    let leader = world.leader();
+    let term = world.highest_term();
     world.followers().into_iter().for_each(|id| world.restart_with(id, Timing::Default));
     world.pause(leader, 3 * SECOND);
     world.pass(10 * SECOND);
@@ -223,7 +236,8 @@ fn upgraded_followers_keep_a_leader_of_the_first_release() {
 #[test]
 fn follower_of_the_first_release_only_delays_the_election() {
     let mut world = World::calm(1, 3, &[Timing::Default]);
-    let (leader, followers) = (world.leader(), world.followers());
+    let leader = world.leader();
+    let followers = world.followers();
     world.restart_with(followers[0], Timing::FirstRelease);
     world.pass(15 * SECOND);
     world.pause(leader, 60 * SECOND);
@@ -253,7 +267,8 @@ fn deposed_leader_with_longer_timeouts_renews_no_lease() {
 #[test]
 fn renewals_wait_for_neither_a_stalled_disk_nor_a_silent_leader() {
     let mut world = World::calm(1, 3, &[Timing::Default]);
-    let (leader, follower) = (world.leader(), world.followers()[0]);
+    let leader = world.leader();
+    let follower = world.followers()[0];
     world.call(leader, Operation::Grant { id: 7, ttl: 8 });
     world.stall(leader, true);
     world.request(0, leader, Operation::Put { key: "k1".into(), lease: 0 }).unwrap();

@@ -81,7 +81,8 @@ impl World {
         let changes = self.rng.below(12);
         let duration = self.rng.between(ELECTION / 2, 8 * ELECTION);
         let clock_rate = self.rng.between(SLOWEST, FASTEST + 1);
-        let (now, runs) = (self.now, self.machines[&id].running.is_some());
+        let now = self.now;
+        let runs = self.machines[&id].running.is_some();
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         let what = match kind {
             0 => {

@@ -68,8 +68,9 @@ impl World {
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         let from = Instance { id, incarnation: machine.incarnation };
         let Some(running) = &mut machine.running else { return Ok(()) };
-        let (messages, peer_requests, snapshots) =
-            (running.server.take_messages(), running.server.take_peer_requests(), running.server.take_snapshots());
+        let messages = running.server.take_messages();
+        let peer_requests = running.server.take_peer_requests();
+        let snapshots = running.server.take_snapshots();
         messages.into_iter().try_for_each(|message| self.send(message))?;
         peer_requests.into_iter().for_each(|question| self.send_peer_request(from, question));
         snapshots.into_iter().for_each(|(announced, source)| self.start_snapshot(from, announced, source));
@@ -135,7 +136,8 @@ impl World {
 
     /// The handle of the member on machine `to`, if it is running and reachable from `from`.
     pub fn reach(&self, from: Option<u64>, to: Option<u64>) -> Option<Handle> {
-        let (from, to) = (from?, to?);
+        let from = from?;
+        let to = to?;
         if self.cuts.contains(&(from, to)) {
             return None;
         }

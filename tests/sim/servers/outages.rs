@@ -247,7 +247,8 @@ impl World {
     /// A member is forced into a new cluster. The old majority comes back, and goes down again.
     fn returning_majority(&mut self) {
         let ids = self.shuffled();
-        let (forced, others) = (ids[0], &ids[1..]);
+        let forced = ids[0];
+        let others = &ids[1..];
         self.switch_off(&ids);
         self.force(forced);
         self.switch_on(&[forced]);

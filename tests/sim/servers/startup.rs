@@ -64,7 +64,9 @@ impl World {
         let machine = self.machine(id);
         crash_after.inspect(|changes| machine.disk.crash_after(*changes));
         machine.repair_urls.clear();
-        let (config, host, tuning) = (machine.config.clone(), machine.host.clone(), machine.tuning());
+        let config = machine.config.clone();
+        let host = machine.host.clone();
+        let tuning = machine.tuning();
         let discovery = Discovery { ask: &|_| merge_cluster_views(views.to_vec()).ok().flatten(), ..Discovery::EMPTY };
         // A write that was synced but not applied at a power cut is compacted right after its replay.
         let watch = |handle: &_| Watcher::new(handle, "", next);

@@ -104,7 +104,8 @@ impl Watcher {
     /// Checks the event's previous value, unless that is compacted.
     fn check_prev_value(&self, event: &Event, history: &History) -> Result<(), String> {
         let row = self.stream.history().prev_row(event).map_err(|fault| fault.to_string())?;
-        let (key, revision) = (String::from_utf8_lossy(&event.key), event.revision.main);
+        let key = String::from_utf8_lossy(&event.key);
+        let revision = event.revision.main;
         let before = history.at(&key, revision - 1);
         match row.map(|row| Value::of(&row)).transpose()? {
             None if before.is_none() || revision <= history.compactable => Ok(()),

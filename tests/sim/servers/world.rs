@@ -275,7 +275,10 @@ impl World {
             let members = server.handle().members();
             let numbers: Vec<_> = members.iter().map(|member| (self.number_of(member.id), member.learner)).collect();
             let Some(raft) = server.raft() else { continue };
-            let (term, last, applied, leader) = (raft.term(), raft.last(), raft.applied(), raft.leader());
+            let term = raft.term();
+            let last = raft.last();
+            let applied = raft.applied();
+            let leader = raft.leader();
             let state = format!("{id} is in term {term}, led by {leader:?}, its log ends at {last}, applied is {applied}");
             let conf = raft.conf().clone();
             self.note(|| format!("{state}, members (and learners) {numbers:?}, {conf:?}"));
@@ -529,7 +532,8 @@ impl World {
     }
 
     fn check_member(&mut self, id: u64) -> CheckResult {
-        let (now, settled) = (self.now, self.settled());
+        let now = self.now;
+        let settled = self.settled();
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         if machine.running.is_some() && machine.disk.has_crashed() {
             return self.faulted(id, "the power has failed");
@@ -592,11 +596,13 @@ impl World {
 
     /// Schedules each of the member's components that has pending work.
     pub fn schedule_work(&mut self, id: u64) {
-        let (now, incarnation) = (self.now, self.machines[&id].incarnation);
+        let now = self.now;
+        let incarnation = self.machines[&id].incarnation;
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         let slow = machine.slow;
         let Some(running) = &mut machine.running else { return };
-        let (log, checkpoint) = (running.server.wal_has_work() && !running.due.log, running.server.checkpoint_has_work());
+        let log = running.server.wal_has_work() && !running.due.log;
+        let checkpoint = running.server.checkpoint_has_work();
         let checkpoint = checkpoint && !running.due.checkpoint;
         running.due.log |= log;
         running.due.checkpoint |= checkpoint;
@@ -652,7 +658,8 @@ impl World {
         if self.is_waiting(client)? || self.now >= self.quiet() {
             return Ok(());
         }
-        let (leaders, mut members) = (self.leaders(), self.running());
+        let leaders = self.leaders();
+        let mut members = self.running();
         let stray = self.rng.permille(300);
         if let Some(leader) = leaders.first() {
             if !stray {
@@ -748,7 +755,8 @@ impl World {
 
     /// Checks that the cluster has recovered and converged.
     fn check_end(&mut self) -> CheckResult {
-        let (now, current) = (self.now, self.facts.history.current());
+        let now = self.now;
+        let current = self.facts.history.current();
         if self.settled_responses == 0 {
             return Err("no request completed after the faults".into());
         }

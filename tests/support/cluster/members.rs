@@ -472,7 +472,8 @@ impl Cluster {
     /// Promotes a learner as soon as it has caught up.
     #[track_caller]
     pub fn promote(&self, member: Id) {
-        let (id, via) = (self.id(member), self.leader());
+        let id = self.id(member);
+        let via = self.leader();
         until_slowly("the learner to catch up", || {
             let is_voter = |listed: &Member| listed.id == id && !listed.is_learner;
             let _ = self.try_call(via, &MemberPromoteRequest { id });

@@ -116,7 +116,8 @@ impl Proxy {
         }
         let listener = std::net::TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
         let listener = TcpListener::try_from(listener).expect("a socket");
-        let (shared, executor) = (self.shared.clone(), Arc::downgrade(&self.executor));
+        let shared = self.shared.clone();
+        let executor = Arc::downgrade(&self.executor);
         let accept = async move {
             // The upgrade fails once the proxy is dropped.
             while let (Ok((socket, from)), Some(executor)) = (listener.accept().await, executor.upgrade()) {

@@ -43,7 +43,8 @@ pub fn drive(connections: &mut [Connection], driver: &mut impl Driver, timeout: 
         };
         for (number, connection) in connections.iter_mut().enumerate().filter(|(_, connection)| connection.has_output()) {
             connection.flush()?;
-            let (is, was) = (connection.has_output(), &mut blocked[number]);
+            let is = connection.has_output();
+            let was = &mut blocked[number];
             if is != *was {
                 let flags = if is { epoll::EventFlags::IN | epoll::EventFlags::OUT } else { epoll::EventFlags::IN };
                 epoll::modify(&epoll, connection.socket(), epoll::EventData::new_u64(number as u64), flags)?;

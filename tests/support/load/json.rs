@@ -29,13 +29,17 @@ pub fn run(to: SocketAddr, workload: &Workload, spec: LoadSpec) -> io::Result<Ou
     let mut requests = requests.iter().cycle().take(spec.total as usize);
     let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let mut connections = (0..spec.connections).map(|_| Connection::open(to)).collect::<io::Result<Vec<_>>>()?;
-    let (start, cpu_before) = (Instant::now(), thread_cpu());
+    let start = Instant::now();
+    let cpu_before = thread_cpu();
     for (number, connection) in connections.iter_mut().enumerate() {
         epoll::add(&epoll, &connection.socket, epoll::EventData::new_u64(number as u64), epoll::EventFlags::IN)?;
         connection.send(requests.next())?;
     }
-    let (mut latency, mut failed, mut ended) = (Histogram::default(), BTreeMap::new(), 0);
-    let (mut events, mut buffer) = (Vec::with_capacity(1024), vec![0; 64 << 10]);
+    let mut latency = Histogram::default();
+    let mut failed = BTreeMap::new();
+    let mut ended = 0;
+    let mut events = Vec::with_capacity(1024);
+    let mut buffer = vec![0; 64 << 10];
     while ended < spec.total {
         wait(&epoll, &mut events)?;
         for event in &events {

@@ -83,7 +83,8 @@ fn flow_control_works_in_both_directions() {
     // total.
     let spec = LoadSpec { connections: 1, clients: 8, total: 24, rate: None };
     for server in both() {
-        let (keys, value) = (Keys::in_order(4), 1_200_000);
+        let keys = Keys::in_order(4);
+        let value = 1_200_000;
         run_ok(&server, &Workload::Put { keys, value }, spec);
         assert_eq!(server.client().call(&key(keys.name(3))).kvs[0].value, filler(value));
         run_ok(&server, &Workload::Range { keys, value, serializable: false }, spec);

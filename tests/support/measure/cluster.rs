@@ -81,7 +81,8 @@ fn calls(cluster: &Cluster, at: usize, workload: &Workload, clients: usize, tota
 }
 
 fn measure_puts(cluster: &Cluster, scale: &Scale, figures: &mut Figures) {
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     let workload = Workload::Put { keys: Keys::in_order(scale.many), value: 256 };
     for (name, at) in [("put-1", leader), ("put-1-follower", follower)] {
         figures.insert(name.into(), calls(cluster, at, &workload, 1, scale.single).0);
@@ -91,7 +92,8 @@ fn measure_puts(cluster: &Cluster, scale: &Scale, figures: &mut Figures) {
     let before = usages(cluster);
     let (rate, p99) = calls(cluster, leader, &workload, 1000, scale.many);
     let after = usages(cluster);
-    let (puts, members) = (scale.many as f64, before.len() as f64);
+    let puts = scale.many as f64;
+    let members = before.len() as f64;
     let written: u64 = after.iter().zip(&before).map(|(after, before)| after.written - before.written).sum();
     let cpu: Duration = after.iter().zip(&before).map(|(after, before)| after.cpu - before.cpu).sum();
     let peak = after.iter().map(|usage| usage.peak).max().unwrap_or(0);
@@ -105,7 +107,8 @@ fn measure_puts(cluster: &Cluster, scale: &Scale, figures: &mut Figures) {
 }
 
 fn measure_reads(cluster: &Cluster, scale: &Scale, figures: &mut Figures) {
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     let keys = Keys::in_order(scale.many.min(10_000));
     fill(cluster.server(leader).addr(), &Workload::Put { keys, value: 256 }, keys.space);
     let workload = Workload::Range { keys: Keys::at_random(keys.space), value: 256, serializable: false };
@@ -132,7 +135,8 @@ fn measure_failover(cluster: &mut Cluster, scale: &Scale, figures: &mut Figures)
         let written = std::sync::Mutex::new(None);
         std::thread::scope(|scope| {
             for client in &clients {
-                let (client, written) = (client.clone().with_timeout(Duration::from_millis(50)), &written);
+                let client = client.clone().with_timeout(Duration::from_millis(50));
+                let written = &written;
                 scope.spawn(move || {
                     while written.lock().unwrap().is_none() {
                         if client.try_call(&put("failover", "")).is_ok() {

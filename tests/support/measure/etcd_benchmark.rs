@@ -48,7 +48,9 @@ pub fn watch(server: &Server, watches: &Watches, puts: &Puts) -> [Summary; 2] {
 /// Runs the `watch-latency` benchmark with rate-limited puts. Returns the summary of the events.
 pub fn watch_latency(server: &Server, watches: &Watches, puts: &Puts) -> Summary {
     let rate = puts.rate.expect("paced puts");
-    let (streams, each, total) = (watches.streams, watches.watches, puts.total);
+    let streams = watches.streams;
+    let each = watches.watches;
+    let total = puts.total;
     let args = format!("watch-latency --streams={streams} --watchers-per-stream={each} --put-total={total} --put-rate={rate}");
     run(server, watches.connections, puts.clients, &args).pop().expect("two summaries")
 }

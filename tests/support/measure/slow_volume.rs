@@ -240,7 +240,8 @@ mod tests {
         file.sync_all().unwrap();
         let time = Duration::from_millis(50);
         slow.set_flush_time(time);
-        let (before, pages_before) = (slow.flushes(), slow.flushed_pages());
+        let before = slow.flushes();
+        let pages_before = slow.flushed_pages();
         let started = Instant::now();
         file.write_all_at(&[2; 4096], 0).unwrap();
         file.sync_data().unwrap();

@@ -106,7 +106,8 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
             if before.ends_with(|c| is_identifier_char(c) || c == ':') || before.ends_with("pub(in ") {
                 continue;
             }
-            let (mut text, mut base) = (&code[at..], module.to_vec());
+            let mut text = &code[at..];
+            let mut base = module.to_vec();
             if root != "super::" {
                 (text, base) = (&text[root.len()..], Vec::new());
             }
@@ -124,7 +125,9 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
 fn map() -> (Graph, BTreeSet<String>) {
     let lib = fs::read_to_string(src().join("lib.rs")).unwrap();
     let names = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<BTreeSet<_>>();
-    let (mut graph, mut support, mut in_support) = (Graph::new(), BTreeSet::new(), false);
+    let mut graph = Graph::new();
+    let mut support = BTreeSet::new();
+    let mut in_support = false;
     for line in lib.lines() {
         in_support |= line == "//! # Support modules";
         if let [_, module, _job, uses, _] = line.split('|').collect::<Vec<_>>()[..]
@@ -141,7 +144,8 @@ fn map() -> (Graph, BTreeSet<String>) {
 
 /// The modules that `from` uses, directly or indirectly.
 fn reachable(graph: &Graph, from: &str) -> BTreeSet<String> {
-    let (mut seen, mut pending) = (BTreeSet::new(), vec![from]);
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![from];
     while let Some(module) = pending.pop() {
         pending.extend(graph.get(module).into_iter().flatten().filter(|next| seen.insert((*next).clone())).map(String::as_str));
     }
@@ -190,7 +194,8 @@ fn submodule_graph(parent: &str, sources: &[Source]) -> Graph {
 /// The map must list every module, and allow every import between two of them.
 #[test]
 fn imports_match_the_map() {
-    let ((map, support), sources) = (map(), sources());
+    let (map, support) = map();
+    let sources = sources();
     let mut errors = BTreeSet::new();
     for Source { file, module, code } in &sources {
         let from = &module[0];

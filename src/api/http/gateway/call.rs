@@ -124,7 +124,8 @@ impl Call {
     /// is not reading, because it may be next in line for a permit that other calls wait for.
     async fn stream(self, requests: impl Inbound + Send + 'static) -> Reply {
         let (sender, mut queue) = mpsc::unbounded();
-        let (route, retained_budget) = (self.route, self.resources.streamed_lists.clone());
+        let route = self.route;
+        let retained_budget = self.resources.streamed_lists.clone();
         let executor = self.resources.executor.clone();
         let task = executor.spawn(async move {
             let budget = self.resources.streamed.child(MAX_QUEUED_BYTES, 0);
@@ -154,7 +155,8 @@ impl Call {
     }
 
     fn context<'a>(&'a self, response_budget: &'a Arc<Budget>, retained_budget: &'a Arc<Budget>) -> RequestContext<'a> {
-        let (peer, metadata) = (&*self.resources.peer, &self.metadata);
+        let peer = &*self.resources.peer;
+        let metadata = &self.metadata;
         RequestContext {
             peer,
             metadata,

@@ -43,7 +43,8 @@ pub struct ChargedStream {
 impl ChargedStream {
     /// `frame_limit` is the length, in bytes, above which tungstenite rejects a frame without allocating.
     pub fn new(stream: Stream, frame_limit: usize, resources: &ExchangeResources) -> ChargedStream {
-        let (meter, held) = (FrameMeter { frame_limit, ..FrameMeter::default() }, resources.requests.charge(0));
+        let meter = FrameMeter { frame_limit, ..FrameMeter::default() };
+        let held = resources.requests.charge(0);
         let intake = resources.intake.clone();
         ChargedStream { stream, meter, held, large: None, covered: 0, is_arriving: false, withheld: Bytes::new(), intake }
     }

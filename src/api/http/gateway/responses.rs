@@ -214,7 +214,9 @@ impl OpenMessage {
 
 /// The length of the complete fields at the start of `bytes` that have the number of the first.
 fn whole_fields(bytes: &[u8]) -> usize {
-    let (mut rest, mut first, mut length) = (bytes, None, 0);
+    let mut rest = bytes;
+    let mut first = None;
+    let mut length = 0;
     while let Ok((number, wire_type)) = decode_key(&mut rest)
         && number == *first.get_or_insert(number)
         && skip_field(wire_type, number, &mut rest, DecodeContext::default()).is_ok()

@@ -105,7 +105,8 @@ fn bars(values: &[(String, u64)], page: &mut String) {
 }
 
 fn flash(status: &MemberStatus, page: &mut String) {
-    let (written, time) = (format_bytes(status.written_bytes()), span(status.written().time));
+    let written = format_bytes(status.written_bytes());
+    let time = span(status.written().time);
     _ = writeln!(page, "<section><h2>Written by Bramble</h2>\n<p><strong>{written}</strong> in the last {time}</p>");
     _ = writeln!(page, "<small>{}, without the file system's journal</small>", status.own_yearly_estimate());
     let hours = status.written().bytes.len();
@@ -149,7 +150,8 @@ fn writes(status: &MemberStatus, page: &mut String) {
     page.push_str("<table>\n");
     for (prefix, count) in status.written().writes.iter().take(PREFIXES) {
         let name = if prefix.is_empty() { "other keys".to_owned() } else { escaped(prefix) };
-        let (part, rate) = (count * 100 / most, status.per_minute(*count));
+        let part = count * 100 / most;
+        let rate = status.per_minute(*count);
         _ = writeln!(page, "<tr><td class=\"part\" style=\"--part:{part}%\">{name}<td>{rate:.1}<small> per minute</small>");
     }
     page.push_str("</table>\n</section>\n");

@@ -169,7 +169,8 @@ impl MemberStatus {
     /// One line about the writes to the WAL's device.
     fn device_summary(&self) -> Option<String> {
         let DeviceWear { name, bytes, time, .. } = self.device.as_ref()?;
-        let (written, estimate) = (format_bytes(*bytes), yearly_estimate(*bytes, *time));
+        let written = format_bytes(*bytes);
+        let estimate = yearly_estimate(*bytes, *time);
         Some(format!("{written} written to {name} in {} by all programs and the file system; {estimate}", span(*time)))
     }
 

@@ -37,7 +37,8 @@ pub fn write(status: &MemberStatus) -> String {
     line("store", format!("{} keys at revision {}", figures.store.keys, figures.store.current));
     let quota =
         if figures.quota_bytes == 0 { "no quota".to_owned() } else { format!("quota {}", format_bytes(figures.quota_bytes)) };
-    let (all, in_use) = (format_bytes(figures.db_bytes), format_bytes(figures.db_in_use_bytes));
+    let all = format_bytes(figures.db_bytes);
+    let in_use = format_bytes(figures.db_in_use_bytes);
     line("disk", format!("{all} database ({in_use} in use, {quota}), {} WAL", format_bytes(figures.wal_bytes)));
     if let Some(summary) = status.backup_summary() {
         line("backups", summary);
@@ -45,7 +46,8 @@ pub fn write(status: &MemberStatus) -> String {
     for (name, summary) in status.unsaved_summary().into_iter().chain(status.history()) {
         line(name, summary);
     }
-    let (written, time) = (format_bytes(status.written_bytes()), span(status.written().time));
+    let written = format_bytes(status.written_bytes());
+    let time = span(status.written().time);
     line("flash", format!("{written} written in {time} by Bramble itself; {}", status.own_yearly_estimate()));
     for (name, summary) in [("device", status.device_summary()), ("advice", status.advice())] {
         if let Some(summary) = summary {

@@ -303,7 +303,8 @@ fn metrics_reflect_server_state() {
     assert_eq!(one("etcd_debugging_mvcc_current_revision").1, 1.0);
     assert_eq!(one("etcd_debugging_mvcc_compact_revision").1, -1.0);
     assert_eq!(one("etcd_server_quota_backend_bytes").1, 2_147_483_648.0);
-    let (committed, applied) = (one("etcd_server_proposals_committed_total").1, one("etcd_server_proposals_applied_total").1);
+    let committed = one("etcd_server_proposals_committed_total").1;
+    let applied = one("etcd_server_proposals_applied_total").1;
     // The event loop responds just before it publishes its applied index.
     assert!(committed >= 4.0 && (3.0..=committed).contains(&applied), "{committed} {applied}");
     let (alarm, on) = one("etcd_debugging_server_alarms");

@@ -37,7 +37,8 @@ pub async fn acquire(
     lease: i64,
     value: Option<Bytes>,
 ) -> Result<Option<Acquired>, Failure> {
-    let (prefix, initial) = (Prefix::of(name), value.clone().unwrap_or_default());
+    let prefix = Prefix::of(name);
+    let initial = value.clone().unwrap_or_default();
     let lease = client.lease_or_default(lease, || enqueue_txn(&prefix, 0, Bytes::new())).await?;
     let key = prefix.key_of(lease);
     let mut claim = api.concurrency.claims.open(key.clone(), initial.len())?;

@@ -140,7 +140,9 @@ impl Claim {
         txn: impl Future<Output = Result<Enqueued, Failure>> + Send + 'static,
     ) -> Result<Enqueued, Failure> {
         let open = self.0.as_mut().expect("set until drop");
-        let (claims, key, writing) = (open.claims.clone(), open.key.clone(), open.writing.clone());
+        let claims = open.claims.clone();
+        let key = open.key.clone();
+        let writing = open.writing.clone();
         let in_flight = open.in_flight.insert(Box::pin(async move {
             let _writing = writing.lock().await;
             let enqueued = txn.await?;

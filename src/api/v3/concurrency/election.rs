@@ -31,7 +31,8 @@ pub async fn campaign(api: &Api, ctx: &RequestContext<'_>, request: CampaignRequ
         let CampaignRequest { name, lease, value } = request;
         let acquired = acquire(api, Client::of(api, ctx).await?, &name, lease, Some(value)).await?;
         let Acquired { key, lease, create_revision: rev, enqueued_at, .. } = acquired.ok_or_else(|| Failure::new(NOT_LEADER))?;
-        let (header, leader) = (Some(api.server.header(enqueued_at)), Some(LeaderKey { name, key, rev, lease }));
+        let header = Some(api.server.header(enqueued_at));
+        let leader = Some(LeaderKey { name, key, rev, lease });
         Ok(CampaignResponse { header, leader }.encode_to_vec().into())
     })
     .await
@@ -81,7 +82,8 @@ pub async fn observe(
     responses: &mut impl Outbound,
 ) -> Result<(), Status> {
     serve(async {
-        let (client, prefix) = (Client::of(api, ctx).await?.for_long_wait(), Prefix::of(&request.name));
+        let client = Client::of(api, ctx).await?.for_long_wait();
+        let prefix = Prefix::of(&request.name);
         let mut observer = Observer { api, client: &client, responses, last_sent: None };
         loop {
             read_index_with_retry(api).await?;

@@ -79,7 +79,8 @@ impl Prefix {
 
     /// Selects the key with the lowest create revision.
     fn first_created(&self) -> RangeRequest {
-        let (sort_target, sort_order) = (SortTarget::Create.into(), SortOrder::Ascend.into());
+        let sort_target = SortTarget::Create.into();
+        let sort_order = SortOrder::Ascend.into();
         RangeRequest { sort_target, sort_order, limit: 1, ..self.all() }
     }
 }

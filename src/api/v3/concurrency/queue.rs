@@ -97,7 +97,8 @@ impl Queues {
     /// # Errors
     /// As [`Events::next`].
     pub async fn wait(self: &Arc<Self>, prefix: &Prefix, key: &[u8], revision: i64) -> Result<Turn, Error> {
-        let (queue, key) = (self.join(prefix), digest_of(key));
+        let queue = self.join(prefix);
+        let key = digest_of(key);
         let id = lock(&queue.state).new_waiter(revision);
         let waiter = Waiter { queue, id };
         poll_fn(|cx| {
@@ -139,7 +140,8 @@ impl Queues {
 
     async fn follow_until_compacted(&self, prefix: &Prefix, state: &Mutex<QueueState>) -> Result<(), Error> {
         let permit = self.read_permits.acquire_arc().await;
-        let (server, request) = (self.server.clone(), RangeRequest { keys_only: true, ..prefix.all() });
+        let server = self.server.clone();
+        let request = RangeRequest { keys_only: true, ..prefix.all() };
         let (keys, _) = smol::unblock(move || (KeyOrder::list(&server, &request), permit)).await;
         let keys = keys?;
         let mut events = Events::after(&self.server, &self.read_permits, prefix.start.clone(), prefix.end.clone(), keys.revision);

@@ -40,12 +40,14 @@ impl Outbound for ResponseChannel {
 
 /// Sends `requests`, half-closes the stream and returns all responses.
 fn exchange<M: Message + Default>(fixture: &Fixture, method: Rpc, requests: &[impl Message]) -> Result<Vec<M>, Status> {
-    let ((request_tx, request_rx), (response_tx, response_rx)) = (unbounded::<Bytes>(), unbounded());
+    let (request_tx, request_rx) = unbounded::<Bytes>();
+    let (response_tx, response_rx) = unbounded();
     for request in requests {
         request_tx.try_send(request.encode_to_vec().into()).unwrap();
     }
     drop(request_tx);
-    let (peer, budget) = (Peer { addr: PeerAddr::Local, tls: false, common_name: None }, Budget::new(usize::MAX));
+    let peer = Peer { addr: PeerAddr::Local, tls: false, common_name: None };
+    let budget = Budget::new(usize::MAX);
     let ctx = RequestContext {
         peer: &peer,
         metadata: &NoMetadata,

@@ -208,7 +208,8 @@ impl Parts {
         if self.large_rows.is_empty() {
             return Encoded::Whole(rest);
         }
-        let (mut parts, mut taken) = (Vec::with_capacity(2 * self.large_rows.len() + 1), 0);
+        let mut parts = Vec::with_capacity(2 * self.large_rows.len() + 1);
+        let mut taken = 0;
         for (offset, row) in self.large_rows {
             parts.extend([rest.split_to(offset - taken), row]);
             taken = offset;

@@ -133,7 +133,8 @@ impl Fixture {
         let history = FakeHistory::new();
         let hub = WatchHub::new(history.clone(), 1);
         let wire = Side(Arc::new(Mutex::new(Wire { window: usize::MAX, ..Wire::default() })));
-        let (sleeps, work) = (Arc::new(Sleeps::default()), Arc::new(Mutex::new(Vec::new())));
+        let sleeps = Arc::new(Sleeps::default());
+        let work = Arc::new(Mutex::new(Vec::new()));
         let driver = {
             let header = |revision| ResponseHeader { cluster_id: 0xc, member_id: 0xb, revision, raft_term: 4 };
             let offload = {
@@ -143,7 +144,9 @@ impl Fixture {
             let interval = Duration::from_secs(10);
             let random = Arc::new(FixedRandom(u64::MAX));
             let server = WatchServer::new(header, sleeps.clone(), random, Arc::new(offload), interval, MAX_REQUEST_BYTES);
-            let (watches, requests, responses) = (hub.open_stream(), wire.clone(), wire.clone());
+            let watches = hub.open_stream();
+            let requests = wire.clone();
+            let responses = wire.clone();
             Box::pin(async move { server.serve(watches, requests, responses).await })
         };
         let woken = Arc::new(Woken(AtomicBool::new(true)));

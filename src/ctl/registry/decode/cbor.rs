@@ -37,7 +37,8 @@ impl Decoder {
                 Value::String(if is_base64 { BASE64_STANDARD.encode(bytes) } else { text(bytes) })
             }
             0x80..=0x9f => {
-                let (depth, mut items) = (deeper(depth)?, Vec::new());
+                let depth = deeper(depth)?;
+                let mut items = Vec::new();
                 for _ in 0..argument {
                     items.push(self.cbor_item(input, depth)?);
                 }
@@ -45,7 +46,8 @@ impl Decoder {
             }
             0xa0..=0xbf => {
                 self.reserve(if argument == 0 { 0 } else { OBJECT_BYTES })?;
-                let (depth, mut members) = (deeper(depth)?, Map::new());
+                let depth = deeper(depth)?;
+                let mut members = Map::new();
                 for _ in 0..argument {
                     let Value::String(name) = self.cbor_item(input, depth)? else { return Err(invalid()) };
                     members.insert(name, self.cbor_item(input, depth)?);
@@ -75,7 +77,8 @@ fn take_head(input: &mut &[u8]) -> Option<(u8, u64)> {
 
 /// Converts an IEEE 754 binary16 number (appendix D).
 fn half_precision(bits: u64) -> f64 {
-    let (exponent, fraction) = (bits >> 10 & 31, bits & 1023);
+    let exponent = bits >> 10 & 31;
+    let fraction = bits & 1023;
     let magnitude = match exponent {
         0 => fraction as f64,
         31 => f64::INFINITY,

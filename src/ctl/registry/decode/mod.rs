@@ -171,7 +171,8 @@ impl Decoder {
 
     /// Applies the limits to JSON before the parser allocates anything.
     fn reserve_for_json(&mut self, json: &[u8], mut depth: usize) -> Result<()> {
-        let (mut is_string, mut at) = (false, 0);
+        let mut is_string = false;
+        let mut at = 0;
         while let Some(byte) = json.get(at) {
             at += 1;
             match byte {

@@ -53,7 +53,8 @@ impl Decoder {
     pub(super) fn protobuf(&mut self, envelope: &[u8]) -> Result<Value> {
         let [type_meta @ Some(_), object @ Some(_), _] = parts(Some(Wire::Bytes(envelope)))? else { return Err(invalid()) };
         let [api_version, kind, _] = parts(type_meta)?;
-        let (api_version, kind) = (text(bytes(api_version)?), text(bytes(kind)?));
+        let api_version = text(bytes(api_version)?);
+        let kind = text(bytes(kind)?);
         let message = bytes(object)?;
         let mut object = match schema::kind(&api_version, &kind) {
             Some(fields) => self.object(fields, message, 0)?,
@@ -222,7 +223,8 @@ impl Decoder {
 /// Converts {1 seconds, 2 nanoseconds} to RFC 3339.
 fn time(contents: Contents<'_>, with_microseconds: bool) -> Result<Value> {
     let [seconds, nanoseconds, _] = parts(contents)?;
-    let (seconds, microseconds) = (integer(seconds)?, if with_microseconds { integer(nanoseconds)? / 1000 } else { 0 });
+    let seconds = integer(seconds)?;
+    let microseconds = if with_microseconds { integer(nanoseconds)? / 1000 } else { 0 };
     if bytes(contents)?.is_empty() || (seconds, microseconds) == (ZERO_TIME, 0) {
         return Ok(Value::Null);
     }

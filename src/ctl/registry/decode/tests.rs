@@ -96,7 +96,8 @@ fn new_claim_is_pending() {
 fn schemas_have_unions_and_doubles() {
     let double = |number: u8, value: f64| [&[number << 3 | 1][..], &value.to_le_bytes()].concat();
     let string = field(5, "string");
-    let (items, additional) = (field(24, field(1, &string)), message(30, &[varint(1, 1), field(2, &string)]));
+    let items = field(24, field(1, &string));
+    let additional = message(30, &[varint(1, 1), field(2, &string)]);
     let schema = [field(8, field(1, "[1]")), double(9, 5.0), double(11, 0.5), items, additional, field(33, varint(1, 0))];
     let expected = json!({
         "default": [1],

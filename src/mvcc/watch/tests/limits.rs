@@ -65,7 +65,8 @@ fn match_buffer_shrinks_after_a_large_transaction() {
 fn stalled_stream_is_bounded_and_loses_nothing() {
     let history = FakeHistory::new();
     let hub = WatchHub::with_limits(history.clone(), 1, SMALL);
-    let (mut slow, mut fast) = (hub.open_stream(), hub.open_stream());
+    let mut slow = hub.open_stream();
+    let mut fast = hub.open_stream();
     let mut fast_responses = Vec::new();
     for stream in [&mut slow, &mut fast] {
         stream.create(&watch("a", 0));
@@ -109,7 +110,8 @@ fn queue_capacity_scales_with_watch_count() {
 fn watch_budget_is_enforced_and_released() {
     let history = FakeHistory::new();
     let hub = WatchHub::with_limits(history.clone(), 1, Limits { watches: 2 * (WATCH_OVERHEAD + 1), ..SMALL });
-    let (mut first, mut second) = (hub.open_stream(), hub.open_stream());
+    let mut first = hub.open_stream();
+    let mut second = hub.open_stream();
     first.create(&watch("a", 0));
     second.create(&watch("b", 0));
     second.create(&watch("c", 0));

@@ -17,7 +17,8 @@ struct WatchModel {
 
 impl WatchModel {
     fn wants(&self, event: &Event) -> bool {
-        let (key, end) = (&self.new.key[..], &self.new.range_end[..]);
+        let key = &self.new.key[..];
+        let end = &self.new.range_end[..];
         let is_in_range = match end {
             [] => event.key == key,
             [0] => key <= &event.key[..],
@@ -198,7 +199,8 @@ fn run_model(seed: u64) {
         }
     }
     hub.publish(&unpublished, history.current());
-    let (all, current) = (history.all(), history.current());
+    let all = history.all();
+    let current = history.current();
     for mut client in clients {
         while client.receive(&all, current) || client.read() {}
         for model in client.models.values() {

@@ -102,7 +102,9 @@ fn pkcs1(der: &[u8]) -> Option<Decoded<'_>> {
     // The length takes two bytes for every accepted size of modulus.
     let length = u16::try_from(n.encoded.len() + e.encoded.len()).ok()?.to_be_bytes();
     let public_key = [&[SEQUENCE, 0x82][..], &length, n.encoded, e.encoded].concat();
-    let (modulus, public_exponent, private_exponent) = (natural(n)?, natural(e)?, natural(d)?);
+    let modulus = natural(n)?;
+    let public_exponent = natural(e)?;
+    let private_exponent = natural(d)?;
     let components = RsaComponents { der, public_key, modulus, public_exponent, private_exponent, primes };
     matches!(version.encoded, [INTEGER, 1, 0 | 1]).then_some(Decoded::Rsa(components))
 }
@@ -152,7 +154,8 @@ fn first(der: &[u8]) -> Option<Field<'_>> {
 
 /// The fields of the sequence at the start of `der`.
 fn sequence(der: &[u8]) -> Option<Vec<Field<'_>>> {
-    let (mut rest, mut fields) = (first(der).filter(|field| field.tag == SEQUENCE)?.content, Vec::new());
+    let mut rest = first(der).filter(|field| field.tag == SEQUENCE)?.content;
+    let mut fields = Vec::new();
     while !rest.is_empty() {
         let field = first(rest)?;
         rest = &rest[field.encoded.len()..];

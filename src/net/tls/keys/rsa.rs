@@ -63,8 +63,9 @@ fn from_components(key: &RsaComponents<'_>, bits: usize) -> Option<rsa::PrivateK
         return None;
     }
     let number = |bytes: &[u8]| BoxedUint::from_be_slice(bytes, bits as u32).ok();
-    let (n, e, d) =
-        (number(key.modulus)?, BoxedUint::from_be_slice(key.public_exponent, 64).ok()?, number(key.private_exponent)?);
+    let n = number(key.modulus)?;
+    let e = BoxedUint::from_be_slice(key.public_exponent, 64).ok()?;
+    let d = number(key.private_exponent)?;
     let primes: Vec<_> = key.primes.iter().map(|prime| number(prime)).collect::<Option<_>>()?;
     // Primes of unequal length need the wider representation, which signs several times more slowly.
     rsa::PrivateKey::from_components(n.clone(), e.clone(), d.clone(), primes.clone())

@@ -184,7 +184,8 @@ fn verify_rsa_with_ring(key: RsaPublicKeyComponents<&[u8]>, algorithm: Algorithm
 }
 
 fn verify_rsa_of_any_size(key: RsaPublicKeyComponents<&[u8]>, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
-    let (modulus, exponent) = (BoxedUint::from_be_slice_vartime(key.n), BoxedUint::from_be_slice_vartime(key.e));
+    let modulus = BoxedUint::from_be_slice_vartime(key.n);
+    let exponent = BoxedUint::from_be_slice_vartime(key.e);
     let Ok(key) = rsa::PublicKey::new_with_size_limits(modulus, exponent, MIN_RSA_BITS..=usize::MAX) else { return false };
     let verified = match algorithm {
         Algorithm::RsaPkcs1(Hash::Sha256) => key.pkcs1v15_verify::<Sha256>(message, signature),
@@ -206,8 +207,8 @@ fn verify_ecdsa(curve: Curve, point: &[u8], hash: Hash, message: &[u8], signatur
                 Hash::Sha384 => &digest::SHA384,
                 Hash::Sha512 => &digest::SHA512,
             };
-            let (key, signature) =
-                ($curve::ecdsa::VerifyingKey::from_sec1_bytes(point), $curve::ecdsa::Signature::from_der(signature));
+            let key = $curve::ecdsa::VerifyingKey::from_sec1_bytes(point);
+            let signature = $curve::ecdsa::Signature::from_der(signature);
             let (Ok(key), Ok(signature)) = (key, signature) else { return false };
             key.verify_prehash(digest::digest(hash, message).as_ref(), &signature).is_ok()
         }};

@@ -26,7 +26,8 @@ pub fn validate(path: &[&Certificate<'_>], purpose: Purpose, now: i64) -> Result
 /// Checks that the Unix time `now` is within the certificate's validity period.
 pub fn check_validity(certificate: &Certificate<'_>, now: i64) -> Result<(), Cause> {
     let validity = certificate.x509.validity();
-    let (not_before, not_after) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let not_before = validity.not_before.timestamp();
+    let not_after = validity.not_after.timestamp();
     if now < not_before {
         return Err(Cause::NotValidYet { not_before, now });
     }

@@ -184,7 +184,8 @@ impl SnapshotReceiver {
             return Err(invalid("is truncated"));
         }
         self.write_batch()?;
-        let (storage, applied) = (self.storage, self.announced);
+        let storage = self.storage;
+        let applied = self.announced;
         let old_log = storage.wal_number();
         let position = Position { identity: storage.identity, applied, log, kept: applied };
         let write_position = |writer: &mut backend::Writer<'_>| {

@@ -33,7 +33,9 @@ pub struct Case {
 }
 
 fn valid(name: impl Into<String>, change: impl Fn(&mut Chain) + 'static) -> Case {
-    let (name, change, all) = (name.into(), Rc::new(change), &Role::ALL);
+    let name = name.into();
+    let change = Rc::new(change);
+    let all = &Role::ALL;
     Case { name, change, valid_as: all, quick_roles: all, logged: None, has_faulty_variants: false, is_loaded: false }
 }
 

@@ -110,7 +110,9 @@ impl Generator {
     }
 
     fn auth_change(&mut self) -> Step {
-        let (name, role, password) = (self.user(), self.role(), self.password());
+        let name = self.user();
+        let role = self.role();
+        let password = self.password();
         match self.random.below(30) {
             0 => Step::call("Auth/AuthEnable", &AuthEnableRequest {}),
             1..3 => Step::call("Auth/AuthDisable", &AuthDisableRequest {}),
@@ -205,9 +207,11 @@ impl Generator {
 
     /// A call of the Lock or Election service. Each lease has its own names, so no call waits.
     fn concurrency(&mut self) -> Step {
-        let (lease, value) = (1 + self.random.below(3) as i64, self.value());
+        let lease = 1 + self.random.below(3) as i64;
+        let value = self.value();
         let name = format!("{}{lease}", self.one_of(&["a", "b", "z"]));
-        let (key, name) = (Bytes::from(format!("{name}/{lease}")), Bytes::from(name));
+        let key = Bytes::from(format!("{name}/{lease}"));
+        let name = Bytes::from(name);
         let leader = Some(LeaderKey { name: name.clone(), key: key.clone(), rev: self.revision, lease });
         match self.random.below(8) {
             0..2 => Step::call("Lock/Lock", &LockRequest { name, lease }),

@@ -113,7 +113,8 @@ pub struct Generator {
 impl Generator {
     /// Creates a generator. Its steps depend only on `random` and on the state passed to `next`.
     pub fn new(random: Random, profile: Profile) -> Generator {
-        let (planned, grants) = (VecDeque::new(), Vec::new());
+        let planned = VecDeque::new();
+        let grants = Vec::new();
         let mut generator = Generator { random, profile, revision: 1, compacted: -1, member: 0, alarmed: None, planned, grants };
         if profile.has_auth() {
             generator.plan_users();

@@ -77,7 +77,8 @@ impl Generator {
     }
 
     pub(super) fn random_revision(&mut self) -> i64 {
-        let (now, compacted) = (self.revision, self.compacted);
+        let now = self.revision;
+        let compacted = self.compacted;
         match self.random.below(20) {
             0..6 => 0,
             6..14 => now - self.random.below(12) as i64,

@@ -62,7 +62,8 @@ fn validity(pem: &str) -> (i64, i64) {
 #[test]
 fn init_writes_private_folders_and_overwrites_nothing() {
     let parent = tempfile::tempdir().unwrap();
-    let (dir, boards) = (parent.path().join("it's $HOME"), ["pi1", "pi2=10.0.0.2,pi2.lan", "pi3=FD00::3"]);
+    let dir = parent.path().join("it's $HOME");
+    let boards = ["pi1", "pi2=10.0.0.2,pi2.lan", "pi3=FD00::3"];
     let output = cluster(&dir, "init", &boards).success();
     assert!(output.contains(r"it'\''s $HOME/pi3' '[fd00::3]:' && ssh -t fd00::3 sudo bramble cluster install pi3"), "{output}");
     let written = files(&dir);
@@ -169,7 +170,9 @@ fn generated_settings_work_with_go() {
     cluster(dir.path(), "renew", &[]).success();
     let folder = dir.path().join("pi1");
     for server in [under_test(), oracle("etcd")] {
-        let (client_port, peer_port, data) = (free_port(), free_port(), tempfile::tempdir().unwrap());
+        let client_port = free_port();
+        let peer_port = free_port();
+        let data = tempfile::tempdir().unwrap();
         let command = |program: &Path, file: &str| {
             let text = fs::read_to_string(folder.join(file)).unwrap();
             // etcd cannot read a list of revoked keys.

@@ -15,14 +15,16 @@ fn assert_logged(server: &Server, parts: &[&str]) {
 #[test]
 fn client_and_server_both_explain_a_failure() {
     let server = Server::builder().security(Security::Mutual).start();
-    let (certs, dir) = (server.certs().unwrap(), tempfile::tempdir().unwrap());
+    let certs = server.certs().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let foreign = Certs::create(dir.path());
     certs.issue("server-only", "pi\u{1b}[2J", None, &[ServerAuth]);
     let flags = |ca: &Certs, pair: Option<(PathBuf, PathBuf)>| {
         let pair = pair.map(|(cert, key)| [format!("--cert={}", cert.display()), format!("--key={}", key.display())]);
         pair.into_iter().flatten().chain([format!("--cacert={}", ca.ca().display())]).collect::<Vec<_>>()
     };
-    let (https, http) = (server.url(), format!("http://{}", server.addr()));
+    let https = server.url();
+    let http = format!("http://{}", server.addr());
     let [ca_file, cert_file] = [certs.ca(), certs.pair("server").0].map(|path| path.display().to_string());
     let unknown_authority = "tls: failed to verify certificate: x509: certificate signed by unknown authority";
     for (url, flags, client_says, server_says) in [

@@ -195,7 +195,8 @@ fn ca_expiring_in(days: i32, name: &str, key: &KeyPair) -> String {
     let mut ca = CertificateParams::default();
     ca.distinguished_name.push(rcgen::DnType::CommonName, name);
     ca.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let (now, offset) = (SystemTime::now(), Duration::from_secs(24 * 3600) * days.unsigned_abs());
+    let now = SystemTime::now();
+    let offset = Duration::from_secs(24 * 3600) * days.unsigned_abs();
     ca.not_after = if days < 0 { now - offset } else { now + offset }.into();
     ca.self_signed(key).unwrap().pem()
 }
@@ -204,7 +205,8 @@ fn ca_expiring_in(days: i32, name: &str, key: &KeyPair) -> String {
 fn expiry_warnings_follow_the_files() {
     let mut server = Server::builder().security(Security::Mutual).prepare();
     let ca_file = server.certs().unwrap().ca();
-    let (original, key) = (fs::read_to_string(&ca_file).unwrap(), KeyPair::generate().unwrap());
+    let original = fs::read_to_string(&ca_file).unwrap();
+    let key = KeyPair::generate().unwrap();
     let trust_also = |cas: &[(i32, &str)]| {
         let more: String = cas.iter().map(|(days, name)| ca_expiring_in(*days, name, &key)).collect();
         fs::write(&ca_file, original.clone() + &more).unwrap();

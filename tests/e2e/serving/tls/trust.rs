@@ -57,7 +57,8 @@ enum Verdict {
 
 /// The flags that `names` stand for. `prefix` is `peer-` or empty.
 fn flags_for(prefix: &str, names: &[&str], certs: &Certs) -> Vec<String> {
-    let ((cert, key), crl) = (certs.pair("server"), certs.ca().with_file_name("crl"));
+    let (cert, key) = certs.pair("server");
+    let crl = certs.ca().with_file_name("crl");
     fs::write(&crl, revoke(&certs.pair("client").0)).unwrap();
     let side = if prefix.is_empty() { "client-" } else { prefix };
     let flag = |name: &&str| match *name {

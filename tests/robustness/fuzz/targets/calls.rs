@@ -64,7 +64,9 @@ impl Client<'_> {
             8 => self.connection.send(&frame(SETTINGS, input.byte(), 0, input.chunk())),
             9 => self.connection.send(&frame(PING, input.byte(), 0, &[7; 8])),
             10 => {
-                let (kind, flags, stream) = (input.byte(), input.byte(), self.pick(input).0);
+                let kind = input.byte();
+                let flags = input.byte();
+                let stream = self.pick(input).0;
                 self.connection.send(&frame(kind, flags, stream, input.chunk()));
             }
             _ => self.message(input),
@@ -85,7 +87,8 @@ impl Client<'_> {
         let method = input.pick(&Method::ALL);
         let (service, name, _) = method.path();
         let mut path = format!("/{service}/{name}").into_bytes();
-        let (anomaly, bits) = (input.byte(), input.byte());
+        let anomaly = input.byte();
+        let bits = input.byte();
         if anomaly == 255 {
             path = input.chunk().to_vec();
         }

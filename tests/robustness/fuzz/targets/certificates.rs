@@ -38,7 +38,8 @@ pub fn run(data: &[u8]) {
 /// chain with a forged leaf.
 pub fn is_accepted(data: &[u8]) -> bool {
     let mut input = Input::new(&data[..data.len().min(MAX_INPUT_BYTES)]);
-    let (root, leaf) = (input.chunk(), input.chunk());
+    let root = input.chunk();
+    let leaf = input.chunk();
     let mut chain = vec![certificate(leaf, &SEED)];
     while !input.is_empty() && chain.len() <= MAX_INTERMEDIATES {
         chain.push(certificate(input.chunk(), &SEED));

@@ -17,7 +17,8 @@ const FIELDS: [u32; 22] =
     [2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1300, 1301];
 
 pub fn run(bytes: &[u8]) {
-    let (files, dir) = (build(&mut Input::new(bytes)), super::memory_dir());
+    let files = build(&mut Input::new(bytes));
+    let dir = super::memory_dir();
     files.write(dir.path());
     // With --force-new-cluster the conversion dials no peer URL. The member below has no network.
     let args = [format!("--data-dir={}", dir.path().display()), "--force-new-cluster".to_owned()];
@@ -43,7 +44,8 @@ fn build(input: &mut Input<'_>) -> EtcdFiles {
     files.put("members", format!("{MEMBER:x}"), member_json(&url(MEMBER), false));
     files.conf_change(1, 1, ADD_VOTER, MEMBER, &member_json(&url(MEMBER), false));
     files.hard_state(2, 1);
-    let (mut term, mut index) = (2, 1);
+    let mut term = 2;
+    let mut index = 1;
     while !input.is_empty() {
         let step = input.byte() % 14;
         index += u64::from(step < 4);
@@ -54,7 +56,8 @@ fn build(input: &mut Input<'_>) -> EtcdFiles {
                 files.entry(term, index, &[nested(input.pick(&FIELDS), input.chunk()), nested(100, header.concat())].concat());
             }
             2 => {
-                let (kind, member) = (input.pick(&[ADD_VOTER, REMOVE, UPDATE, ADD_LEARNER]), input.pick(&[1, 2, 3, 4]));
+                let kind = input.pick(&[ADD_VOTER, REMOVE, UPDATE, ADD_LEARNER]);
+                let member = input.pick(&[1, 2, 3, 4]);
                 files.conf_change(term, index, kind, member, &member_json(&url(input.pick(&[1, 2, 3, 4])), kind == ADD_LEARNER));
             }
             3 => {

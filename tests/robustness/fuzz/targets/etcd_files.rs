@@ -164,7 +164,8 @@ impl EtcdFiles {
 
     /// Creates the directory. The last WAL file gets some preallocated space.
     pub fn write(&self, data_dir: &Path) {
-        let (snap, wal) = (data_dir.join("member/snap"), data_dir.join("member/wal"));
+        let snap = data_dir.join("member/snap");
+        let wal = data_dir.join("member/wal");
         [&snap, &wal].into_iter().for_each(|dir| fs::create_dir_all(dir).unwrap());
         fs::write(snap.join("db"), self.database()).unwrap();
         self.snap.iter().for_each(|(name, bytes)| fs::write(snap.join(name), bytes).unwrap());

@@ -43,7 +43,8 @@ enum Transport {
 pub fn run(data: &[u8]) {
     harness::with(|harness| {
         let mut input = Input::new(data);
-        let (transport, route) = (input.pick(&[Transport::Whole, Transport::Chunked, Transport::WebSocket]), input.pick(&ROUTES));
+        let transport = input.pick(&[Transport::Whole, Transport::Chunked, Transport::WebSocket]);
+        let route = input.pick(&ROUTES);
         let mut connection = harness.connect();
         let head = |method: &str, headers: &str| format!("{method} /v3/{route} HTTP/1.1\r\nhost: h\r\n{headers}\r\n\r\n");
         match transport {

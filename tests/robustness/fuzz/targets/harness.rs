@@ -169,7 +169,8 @@ impl Harness {
         let config = config_for(dir.path());
         let host = Host::real();
         let server = Server::start(&config, host.clone(), Arc::new(NoObserver)).expect("a fresh directory");
-        let (executor, timers) = (Arc::new(Executor::new()), ManualTimers::default());
+        let executor = Arc::new(Executor::new());
+        let timers = ManualTimers::default();
         let shared: Arc<dyn Timers> = Arc::new(timers.clone());
         let connection_server = ConnectionServer::new(Settings::of(&config), vec![executor.clone()], shared.clone());
         let api = Api::new(server.handle(), Limits::of(&config), shared.clone(), &host);
@@ -224,7 +225,8 @@ impl Harness {
     /// way.
     fn disarm(&self) {
         for alarm in self.server.handle().alarms() {
-            let (member_id, alarm) = (alarm.member_id, alarm.alarm);
+            let member_id = alarm.member_id;
+            let alarm = alarm.alarm;
             let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
             self.call_unary(Method::Alarm, request.encode_to_vec().into()).expect("an alarm is disarmed");
         }
@@ -253,7 +255,8 @@ impl Harness {
     /// Opens an in-memory client connection.
     pub fn connect(&self) -> Connection<'_> {
         let (client, server_end) = pipe();
-        let (connection_server, listener_services) = (self.connection_server.clone(), self.listener_services.clone());
+        let connection_server = self.connection_server.clone();
+        let listener_services = self.listener_services.clone();
         let task = self
             .executor
             .spawn(async move { connection_server.serve(server_end, Protocol::Unsaid, peer(), listener_services).await });

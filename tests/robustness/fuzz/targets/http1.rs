@@ -18,7 +18,8 @@ pub fn run(data: &[u8]) {
                 1 => connection.advance(Duration::from_secs(u64::from(input.byte()))),
                 2 => connection.reads = !connection.reads,
                 3 => {
-                    let (method, path) = (input.pick(&["GET", "HEAD", "POST", "OPTIONS", "PUT"]), input.chunk());
+                    let method = input.pick(&["GET", "HEAD", "POST", "OPTIONS", "PUT"]);
+                    let path = input.chunk();
                     let headers = input.chunk();
                     connection
                         .send(&[method.as_bytes(), b" /", path, b" HTTP/1.1\r\nhost: h\r\n", headers, b"\r\n\r\n"].concat());

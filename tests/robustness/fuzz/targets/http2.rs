@@ -26,7 +26,9 @@ pub fn run(data: &[u8]) {
                 2 => connection.reads = !connection.reads,
                 // A complete frame with a correct length.
                 3 => {
-                    let (kind, flags, stream) = (input.byte(), input.byte(), u32::from(input.byte()));
+                    let kind = input.byte();
+                    let flags = input.byte();
+                    let stream = u32::from(input.byte());
                     connection.send(&frame(kind, flags, stream, input.chunk()));
                 }
                 4 => connection.send(input.rest()),

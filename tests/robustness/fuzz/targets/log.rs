@@ -50,7 +50,8 @@ fn start(dir: &DataDir, disk: &SimDisk) -> Option<(i64, u32)> {
 fn append(dir: &DataDir, disk: &SimDisk, input: &mut Input<'_>) {
     let (mut wal, recovered) =
         Wal::open(&data_dir::host(disk), &dir.wal(), None, Index(0), Options::default()).expect("the fixture is valid");
-    let (last, state) = (recovered.last, recovered.hard_state);
+    let last = recovered.last;
+    let state = recovered.hard_state;
     let mut entries = Vec::new();
     while !input.is_empty() && entries.len() < 20 {
         let id = LogId { term: last.term, index: Index(last.index.0 + 1 + entries.len() as u64) };

@@ -88,7 +88,9 @@ fn lease(input: &mut Input<'_>) -> i64 {
 }
 
 pub fn range(input: &mut Input<'_>) -> RangeRequest {
-    let (key, range_end, bits) = (key(input), range_end(input), input.byte());
+    let key = key(input);
+    let range_end = range_end(input);
+    let bits = input.byte();
     let mut request = RangeRequest { key, range_end, ..RangeRequest::default() };
     (request.serializable, request.keys_only, request.count_only) = (bits & 1 > 0, bits & 2 > 0, bits & 4 > 0);
     if bits & 8 > 0 {
@@ -107,7 +109,8 @@ pub fn range(input: &mut Input<'_>) -> RangeRequest {
 }
 
 pub fn put(input: &mut Input<'_>) -> PutRequest {
-    let (key, bits) = (key(input), input.byte());
+    let key = key(input);
+    let bits = input.byte();
     PutRequest {
         key,
         value: if bits & 1 > 0 { Bytes::copy_from_slice(input.chunk()) } else { Bytes::new() },
@@ -124,7 +127,9 @@ pub fn delete_range(input: &mut Input<'_>) -> DeleteRangeRequest {
 
 pub fn txn(input: &mut Input<'_>, depth: u32) -> TxnRequest {
     let mut many = || usize::from(input.byte()) % 4;
-    let (compares, successes, failures) = (many(), many(), many());
+    let compares = many();
+    let successes = many();
+    let failures = many();
     let mut request = TxnRequest { compare: (0..compares).map(|_| compare(input)).collect(), ..TxnRequest::default() };
     request.success = (0..successes).map(|_| op(input, depth)).collect();
     request.failure = (0..failures).map(|_| op(input, depth)).collect();
@@ -132,8 +137,10 @@ pub fn txn(input: &mut Input<'_>, depth: u32) -> TxnRequest {
 }
 
 fn compare(input: &mut Input<'_>) -> Compare {
-    let (result, target) = (i32::from(input.byte() % 5), i32::from(input.byte() % 6));
-    let (key, range_end) = (key(input), range_end(input));
+    let result = i32::from(input.byte() % 5);
+    let target = i32::from(input.byte() % 6);
+    let key = key(input);
+    let range_end = range_end(input);
     let target_union = match input.byte() % 8 {
         0 => None,
         1 => Some(TargetUnion::Value(Bytes::copy_from_slice(input.chunk()))),
@@ -183,7 +190,9 @@ fn watch(input: &mut Input<'_>) -> WatchRequest {
 }
 
 fn watch_create(input: &mut Input<'_>) -> WatchCreateRequest {
-    let (key, range_end, bits) = (key(input), range_end(input), input.byte());
+    let key = key(input);
+    let range_end = range_end(input);
+    let bits = input.byte();
     WatchCreateRequest {
         key,
         range_end,

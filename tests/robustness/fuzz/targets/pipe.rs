@@ -59,7 +59,8 @@ pub struct ClientEnd {
 
 /// Creates a connected pair of ends.
 pub fn pipe() -> (ClientEnd, ServerEnd) {
-    let (up, down) = (Shared::default(), Shared::default());
+    let up = Shared::default();
+    let down = Shared::default();
     (ClientEnd { read: down.clone(), write: up.clone() }, ServerEnd { read: up, write: down })
 }
 

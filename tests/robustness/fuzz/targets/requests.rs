@@ -162,7 +162,8 @@ fn decode_canonical<M: Message + Default + std::fmt::Debug>(response: Bytes) -> 
 
 /// Asserts that the store's row parser agrees with prost on arbitrary bytes.
 fn check_row_parser(bytes: &[u8]) {
-    let (ours, theirs) = (RowFields::parse(bytes), KeyValue::decode(bytes).ok());
+    let ours = RowFields::parse(bytes);
+    let theirs = KeyValue::decode(bytes).ok();
     assert_eq!(ours.is_some(), theirs.is_some(), "{ours:?} {theirs:?}");
     if let (Some(ours), Some(theirs)) = (ours, theirs) {
         let numbers = (ours.create_revision, ours.mod_revision, ours.version, ours.lease);

@@ -25,7 +25,8 @@ static DATABASE: LazyLock<Vec<u8>> = LazyLock::new(|| {
 const ATTACHMENTS: &[u8] = b"files";
 
 pub fn run(bytes: &[u8]) {
-    let (mut input, dir) = (Input::new(bytes), super::memory_dir());
+    let mut input = Input::new(bytes);
+    let dir = super::memory_dir();
     let args = [format!("--data-dir={}/data", dir.path().display())];
     let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
     if let Some(encoded) = bytes.strip_prefix(ATTACHMENTS) {

@@ -22,7 +22,8 @@ static DATABASE: LazyLock<Vec<u8>> = LazyLock::new(|| {
 });
 
 pub fn run(bytes: &[u8]) {
-    let (mut input, dir) = (Input::new(bytes), super::memory_dir());
+    let mut input = Input::new(bytes);
+    let dir = super::memory_dir();
     let mode = input.byte();
     let (database, wal) = match mode % 4 {
         0 => (input.rest().to_vec(), Vec::new()),
@@ -76,7 +77,8 @@ fn wal(input: &mut Input<'_>) -> Vec<u8> {
     let header = [0x377f_0682 + u32::from(is_big_endian), 3_007_000, PAGE_BYTES as u32, 0, 7, 9].map(u32::to_be_bytes).concat();
     let mut wal = [header.clone(), checksum(&header)].concat();
     while !input.is_empty() && wal.len() < 64 * PAGE_BYTES {
-        let (number, pages_at_commit) = (input.byte(), input.number() as u32);
+        let number = input.byte();
+        let pages_at_commit = input.number() as u32;
         let start = usize::from(number.saturating_sub(1)) * PAGE_BYTES % DATABASE.len();
         let page = patched(DATABASE[start..start + PAGE_BYTES].to_vec(), input.chunk());
         let fields = [number.into(), pages_at_commit].map(u32::to_be_bytes).concat();

@@ -238,7 +238,8 @@ fn recompute_checksums(bytes: &mut [u8]) {
     }
     let crc = crc32c::crc32c(&bytes[..SECTOR - 4]);
     bytes[SECTOR - 4..SECTOR].copy_from_slice(&crc.to_le_bytes());
-    let (mut chain, mut end) = (crc, SECTOR);
+    let mut chain = crc;
+    let mut end = SECTOR;
     let unit = if bytes[8] == 2 { 8 } else { SECTOR };
     let begins = |bytes: &[u8], at: usize| at + 24 <= bytes.len() && matches!(&bytes[at..at + 4], b"FRAM" | b"SEAL");
     while let Some(at) = [end, end.next_multiple_of(SECTOR)].into_iter().find(|at| begins(bytes, *at)) {

@@ -35,7 +35,8 @@ fn copy_tree(from: &Path, to: &Path) {
 #[test]
 fn system_serial_new_files_have_no_copy_on_write() {
     let Some(volume) = Volume::mount_btrfs(VOLUME_BYTES) else { return };
-    let (data, wal) = (volume.path().join("data"), volume.path().join("wal"));
+    let data = volume.path().join("data");
+    let wal = volume.path().join("wal");
     fs::create_dir(&wal).unwrap();
     let server = Server::builder().data_dir(data.clone()).flag(format!("--wal-dir={}", wal.display())).start();
     server.client().call(&put("key", "value"));
@@ -45,7 +46,8 @@ fn system_serial_new_files_have_no_copy_on_write() {
     let log = server.log();
     assert!(log.contains(r#""wal-file-system":"btrfs","checkpoint-file-system":"btrfs","copy-on-write":false"#), "{log}");
 
-    let (backup, restored) = (volume.path().join("backup.db"), volume.path().join("restored"));
+    let backup = volume.path().join("backup.db");
+    let restored = volume.path().join("restored");
     let backup = backup.to_str().unwrap();
     Etcdctl::new(Version::V37, &server).stdout(&["snapshot", "save", backup]);
     command::run(&under_test(), &["snapshot", "restore", backup, "--data-dir", restored.to_str().unwrap()]).success();
@@ -107,7 +109,8 @@ fn system_serial_server_starts_if_conversion_does_not_fit() {
     let data = volume.path().join("data");
     copy_tree(server.data_dir(), &data);
     // Leave 8 MiB free, about half the size of the checkpoint.
-    let (filler, directory) = (volume.fill(), File::open(volume.path()).unwrap());
+    let filler = volume.fill();
+    let directory = File::open(volume.path()).unwrap();
     let file = File::options().write(true).open(&filler).unwrap();
     file.set_len(file.metadata().unwrap().len() - (8 << 20)).unwrap();
     drop(file);

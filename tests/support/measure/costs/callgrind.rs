@@ -47,8 +47,11 @@ impl Profile {
     /// Parses the contents of a callgrind output file.
     pub fn read(text: &str) -> Profile {
         let mut profile = Profile::default();
-        let (mut files, mut functions) = (Names::default(), Names::default());
-        let (mut file, mut function, mut callee) = (0, 0, 0);
+        let mut files = Names::default();
+        let mut functions = Names::default();
+        let mut file = 0;
+        let mut function = 0;
+        let mut callee = 0;
         // The line after `calls=` is the callee's inclusive cost, which is also listed under the
         // callee.
         let mut calls = None;

@@ -32,7 +32,8 @@ pub fn has_valgrind() -> bool {
 /// Callgrind writes its profile to `profile`.
 pub fn run(binary: &Path, shape: &Shape, requests: u64, profile: &Path) -> Counts {
     let dir = tempfile::tempdir().unwrap();
-    let (program, trace) = (dir.path().join("bramble"), dir.path().join("trace"));
+    let program = dir.path().join("bramble");
+    let trace = dir.path().join("trace");
     let script = format!(
         "#!/bin/sh\nexec valgrind --tool=callgrind --callgrind-out-file={} --trace-syscalls=yes --log-file={} {} \"$@\"\n",
         profile.display(),
