@@ -25,7 +25,9 @@ pub(crate) fn bytes(bytes: &[u8]) -> String {
         for c in chunk.valid().chars() {
             if is_unsafe(c) { out.extend(c.escape_debug()) } else { out.push(c) }
         }
-        chunk.invalid().iter().for_each(|byte| _ = write!(out, "\\x{byte:02x}"));
+        for byte in chunk.invalid() {
+            _ = write!(out, "\\x{byte:02x}");
+        }
     }
     out
 }

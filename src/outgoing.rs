@@ -152,7 +152,9 @@ impl<H> Outgoing<H> {
             }
         } else if self.flushed > IDLE_CAPACITY && self.flushed > self.buffer.len() / 2 {
             self.buffer.drain(..self.flushed);
-            self.large_bodies.iter_mut().for_each(|(offset, _)| *offset -= self.flushed);
+            for (offset, _) in &mut self.large_bodies {
+                *offset -= self.flushed;
+            }
             self.flushed = 0;
         }
     }

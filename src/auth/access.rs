@@ -115,7 +115,9 @@ impl AuthState {
         txn.success.iter().chain(&txn.failure).try_for_each(|op| match &op.request {
             Some(Request::RequestRange(range)) => self.check_range(caller, Access::Read, &range.key, &range.range_end),
             Some(Request::RequestPut(put)) => {
-                leases.extend((put.lease != 0).then_some(put.lease));
+                if put.lease != 0 {
+                    leases.insert(put.lease);
+                }
                 self.check_put_key(caller, put)
             }
             Some(Request::RequestDeleteRange(delete)) => self.check_delete(caller, delete),

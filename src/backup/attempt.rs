@@ -346,6 +346,8 @@ fn expected_bytes(last_backup_bytes: u64, last_store_bytes: Option<u64>, store_b
 fn fingerprint(encoding: &Encoding) -> String {
     let recipients: Vec<String> = encoding.recipients.iter().map(Recipient::to_string).collect();
     let mut bytes = [recipients.join(",").into_bytes(), encoding.attachments.encode()].join(&0);
-    bytes.extend(encoding.is_single_member.then_some(1));
+    if encoding.is_single_member {
+        bytes.push(1);
+    }
     digest_text(ring::digest::digest(&ring::digest::SHA256, &bytes).as_ref())
 }

@@ -126,7 +126,9 @@ impl Drop for Staging {
             return;
         }
         let _ = fs::remove_dir_all(&self.member);
-        self.created.iter().for_each(|dir| _ = fs::remove_dir(dir));
+        for dir in &self.created {
+            _ = fs::remove_dir(dir);
+        }
     }
 }
 

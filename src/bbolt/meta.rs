@@ -71,8 +71,12 @@ impl Meta {
         page.put_u64_le(id);
         page.put_u16_le(META_PAGE);
         page.resize(HEADER_BYTES, 0);
-        [MAGIC, VERSION, self.page_bytes as u32, 0].into_iter().for_each(|field| page.put_u32_le(field));
-        [self.root, 0, NO_FREELIST, self.pages, id].into_iter().for_each(|field| page.put_u64_le(field));
+        for field in [MAGIC, VERSION, self.page_bytes as u32, 0] {
+            page.put_u32_le(field);
+        }
+        for field in [self.root, 0, NO_FREELIST, self.pages, id] {
+            page.put_u64_le(field);
+        }
         let checksum = fnv1a(&page[HEADER_BYTES..]);
         page.put_u64_le(checksum);
         page.resize(self.page_bytes, 0);

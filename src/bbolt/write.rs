@@ -133,7 +133,9 @@ impl<'a> Builder<'a> {
         let mut elements = Vec::with_capacity(offset);
         for (key, value) in self.lengths.drain(..) {
             let fields = [flags, narrow(offset - elements.len()), narrow(key), narrow(value)];
-            fields.into_iter().for_each(|field| elements.put_u32_le(field));
+            for field in fields {
+                elements.put_u32_le(field);
+            }
             offset += key + value;
         }
         Ok((first_key, self.write_node(LEAF_PAGE, &elements)?))

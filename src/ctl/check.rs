@@ -89,7 +89,9 @@ pub fn perf(line: &CommandLine) -> Result<(), Exit> {
     let (samples, elapsed) = measure(&session, load, &prefix, duration)?;
     let cleaned = clean_up(line, &mut session, &DeleteRangeRequest { key, range_end, prev_kv: false });
     let (report, has_passed) = samples.judge(load, elapsed);
-    report.iter().for_each(|line| session.out.line(line));
+    for line in &report {
+        session.out.line(line);
+    }
     session.out.flush()?;
     cleaned?;
     if has_passed { Ok(()) } else { Err(Exit::error("")) }

@@ -128,7 +128,9 @@ fn print_source(Report { path, source, .. }: &Report) {
         source.revision,
         format_bytes(source.store_bytes)
     );
-    source.notes.iter().for_each(|note| println_escaped!("Note: {note}"));
+    for note in &source.notes {
+        println_escaped!("Note: {note}");
+    }
 }
 
 fn print_outcome(outcome: &Outcome, data_dir: &Path) {

@@ -115,7 +115,11 @@ fn normalise<'w>(
     for flag in flags(command).filter(|flag| line.is_given(flag.name)) {
         let name = format!("--{}", flag.name);
         match flag.form {
-            Form::Bool => args.extend(line.is_on(flag.name).then_some(name)),
+            Form::Bool => {
+                if line.is_on(flag.name) {
+                    args.push(name);
+                }
+            }
             Form::List => args.extend(line.list(flag.name).into_iter().flat_map(|value| [name.clone(), value])),
             _ => args.extend([name, line.text(flag.name).to_owned()]),
         }

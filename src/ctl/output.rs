@@ -116,7 +116,9 @@ pub struct Table {
 impl Table {
     /// Writes each row as a comma-separated line, without the column names.
     pub fn simple(&self, out: &mut Output) {
-        self.rows.iter().for_each(|row| out.line(row.join(", ")));
+        for row in &self.rows {
+            out.line(row.join(", "));
+        }
     }
 }
 

@@ -79,7 +79,9 @@ impl<'a, T: Message + Default + 'static, K: Ord> Sorter<'a, T, K> {
     fn finish_run(&mut self) {
         self.unsorted.sort_by_cached_key(&self.key);
         let mut run = Spool::default();
-        self.unsorted.drain(..).for_each(|record| run.push(&record));
+        for record in self.unsorted.drain(..) {
+            run.push(&record);
+        }
         self.runs.push(Box::new(run.into_records()));
     }
 

@@ -74,7 +74,9 @@ fn report(verified: &Verified) {
     println_escaped!("The data directory of {identity} is intact");
     println_escaped!("Log: checkpoint at index {checkpoint_index}, WAL up to index {last_index}");
     println_escaped!("Store: {} keys and {} leases at revision {}", stats.keys, view.leases.len(), stats.current);
-    notes.iter().for_each(|note| println_escaped!("Note: {note}"));
+    for note in notes {
+        println_escaped!("Note: {note}");
+    }
 }
 
 fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
@@ -100,7 +102,9 @@ fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
     if losses.is_empty() {
         println_escaped!("Lost: nothing");
     }
-    losses.iter().for_each(|loss| println_escaped!("Lost: {loss}"));
+    for loss in &losses {
+        println_escaped!("Lost: {loss}");
+    }
     if has_peers {
         println_escaped!("Note: this covers one member's files. The other members may have acknowledged later writes");
     }

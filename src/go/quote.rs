@@ -15,7 +15,9 @@ pub fn quote_bytes(bytes: &[u8]) -> String {
     out.push('"');
     for chunk in bytes.utf8_chunks() {
         escape(chunk.valid(), &mut out);
-        chunk.invalid().iter().for_each(|byte| _ = write!(out, "\\x{byte:02x}"));
+        for byte in chunk.invalid() {
+            _ = write!(out, "\\x{byte:02x}");
+        }
     }
     out.push('"');
     out

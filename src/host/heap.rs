@@ -41,7 +41,9 @@ impl Heap {
     pub unsafe fn free_batch(&self, blocks: impl Iterator<Item = *mut u8>) {
         let mut heap = self.lock();
         // SAFETY: the caller guarantees it.
-        blocks.for_each(|block| unsafe { heap.c_free(block) });
+        for block in blocks {
+            unsafe { heap.c_free(block) };
+        }
     }
 
     /// Returns every completely free page to the kernel.

@@ -333,7 +333,9 @@ impl Client {
                 setting::INITIAL_WINDOW_SIZE => {
                     let more = i64::from(value) - self.initial_window;
                     self.initial_window = i64::from(value);
-                    self.streams.values_mut().for_each(|state| state.send_window += more);
+                    for state in self.streams.values_mut() {
+                        state.send_window += more;
+                    }
                 }
                 _ => {}
             }
@@ -365,7 +367,9 @@ impl Client {
 
     fn flush_streams(&mut self) {
         let open: Vec<u32> = self.streams.keys().copied().collect();
-        open.into_iter().for_each(|stream| self.flush_stream(stream));
+        for stream in open {
+            self.flush_stream(stream);
+        }
     }
 
     /// Sends as much of a stream's queued data as the flow-control windows allow.

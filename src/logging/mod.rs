@@ -131,7 +131,9 @@ impl log::Log for Logger {
         }
         if !self.outputs.is_empty() && self.enabled(record.metadata()) {
             let line = if self.json { format::json_line(record, now) } else { format::console_line(record, now) };
-            self.outputs.iter().for_each(|output| output.write(record, line.as_bytes()));
+            for output in &self.outputs {
+                output.write(record, line.as_bytes());
+            }
         }
     }
 

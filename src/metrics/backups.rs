@@ -103,7 +103,9 @@ impl BackupMetrics {
         if let Some(tracked) = &mut *self.lock() {
             tracked.log_revision = Some(revision);
             tracked.log_current_at = Some(at);
-            tracked.status.log.iter_mut().for_each(|log| log.error = None);
+            if let Some(log) = &mut tracked.status.log {
+                log.error = None;
+            }
         }
     }
 

@@ -127,7 +127,9 @@ impl Hours {
         let hour = (now.saturating_duration_since(self.started).as_secs() / HOUR.as_secs()) as usize;
         for started in (self.hour + 1..=hour).take(HOURS) {
             self.bytes[started % HOURS] = 0;
-            self.writes.values_mut().for_each(|counts| counts[started % HOURS] = 0);
+            for counts in self.writes.values_mut() {
+                counts[started % HOURS] = 0;
+            }
         }
         if hour != self.hour {
             self.writes.retain(|_, counts| counts.iter().any(|count| *count > 0));

@@ -77,7 +77,9 @@ impl Survey {
             }
             Ok(())
         })?;
-        keys.values().filter_map(|key| key.at_compaction).for_each(|checksum| digest.add(checksum));
+        for checksum in keys.values().filter_map(|key| key.at_compaction) {
+            digest.add(checksum);
+        }
         let keys = keys.values().filter(|key| key.is_live).count();
         Ok(Survey { revision: last.max(compacted), compacted, leases, keys, footprint, digest })
     }

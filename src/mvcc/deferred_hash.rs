@@ -90,7 +90,9 @@ impl Store {
             return Ok(());
         }
         for (DeferredHash { compaction, newer, removed }, mut checksum) in hashes {
-            removed.into_values().chain([newer]).for_each(|next| checksum.append(next));
+            for next in removed.into_values().chain([newer]) {
+                checksum.append(next);
+            }
             let UnhashedCompaction { previous, revision } = compaction;
             cache.compactions.push_back(HashKv { hash: checksum.crc, compact_revision: previous, revision, current: revision });
         }

@@ -79,7 +79,9 @@ impl Store {
             }
             if state.recent.covers(at) {
                 let mut rows = state.recent.from(at).take_while(|(revision, _)| is_wanted(revision));
-                rows.by_ref().take(STEP_ROWS).for_each(|(revision, row)| each(&state, revision, &row));
+                for (revision, row) in rows.by_ref().take(STEP_ROWS) {
+                    each(&state, revision, &row);
+                }
                 from = rows.next().map(|(revision, _)| revision);
                 continue;
             }
@@ -92,7 +94,9 @@ impl Store {
             if !is_valid(&state) {
                 return Ok(Err(Error::Compacted));
             }
-            rows.iter().take_while(|(revision, _)| is_wanted(revision)).for_each(|(revision, row)| each(&state, *revision, row));
+            for (revision, row) in rows.iter().take_while(|(revision, _)| is_wanted(revision)) {
+                each(&state, *revision, row);
+            }
             from = next.or(boundary);
         }
         Ok(Ok(()))

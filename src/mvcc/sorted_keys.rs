@@ -134,7 +134,9 @@ impl SortedKeys {
         self.bytes.copy_within(start..old_len, end);
         self.bytes[start..end].copy_from_slice(suffix);
         let added = offset(self.bytes.len()) - offset(old_len);
-        self.slots[at..].iter_mut().for_each(|slot| slot.end += added);
+        for slot in &mut self.slots[at..] {
+            slot.end += added;
+        }
         reserve(&mut self.slots, 1);
         self.slots.insert(at, Slot { head: head(suffix), end: offset(end) });
     }
@@ -150,7 +152,9 @@ impl SortedKeys {
         let end = self.slots.remove(at).end as usize;
         self.bytes.drain(start..end);
         let removed = offset(end - start);
-        self.slots[at..].iter_mut().for_each(|slot| slot.end -= removed);
+        for slot in &mut self.slots[at..] {
+            slot.end -= removed;
+        }
         release(&mut self.bytes);
         release(&mut self.slots);
     }

@@ -76,7 +76,9 @@ impl Garbage {
     /// Merges the steps of a pass. This sorts, so do not call it under the store's lock.
     pub fn new(compacted: i64, pruned: Vec<Vec<Revision>>) -> Garbage {
         let mut revisions = Vec::with_capacity(pruned.iter().map(Vec::len).sum());
-        pruned.into_iter().for_each(|step| revisions.extend(step));
+        for step in pruned {
+            revisions.extend(step);
+        }
         revisions.sort_unstable();
         Garbage { compacted, revisions, removed: 0 }
     }

@@ -117,7 +117,9 @@ impl Store {
         let groupings: [Grouping; 3] = [|key| key, directory_of, key_prefix];
         Ok(groupings.into_iter().find_map(|group_of| {
             let mut groups = BTreeMap::<_, usize>::new();
-            events.iter().for_each(|event| *groups.entry(group_of(&event.key)).or_default() += event.kv.len());
+            for event in &events {
+                *groups.entry(group_of(&event.key)).or_default() += event.kv.len();
+            }
             let (name, _) =
                 groups.into_iter().find(|(name, bytes)| *bytes > total / 2 && (1..=MAX_NAME_BYTES).contains(&name.len()))?;
             String::from_utf8(name.to_vec()).ok()

@@ -49,7 +49,9 @@ async fn prompt_addresses(resolver: &Resolver, hosts: &[Host]) -> Vec<IpAddr> {
     let answers = join_all(hosts.iter().map(|host| resolver.addresses(host, Duration::ZERO))).await;
     // The answers must outlast a restart during which the name server is down.
     let answered = hosts.iter().zip(&answers).filter(|(_, answer)| !answer.last_known.is_empty());
-    answered.for_each(|(host, _)| resolver.mark_as_peer(host));
+    for (host, _) in answered {
+        resolver.mark_as_peer(host);
+    }
     answers.iter().flat_map(|answer| &answer.last_known).filter_map(|host| Some(host.with_port(0)?.ip())).collect()
 }
 

@@ -31,7 +31,9 @@ impl TestTimers {
         let now = state.now;
         let due: Vec<_> = state.sleepers.extract_if(.., |(at, _)| *at <= now).collect();
         drop(state);
-        due.into_iter().for_each(|(_, waker)| waker.wake());
+        for (_, waker) in due {
+            waker.wake();
+        }
     }
 }
 
@@ -116,7 +118,9 @@ impl AsyncRead for Pipe {
         }
         let count = direction.bytes.len().min(buffer.len());
         io::Read::read_exact(&mut direction.bytes, &mut buffer[..count])?;
-        direction.writer.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = direction.writer.take() {
+            waker.wake();
+        }
         Poll::Ready(Ok(count))
     }
 }
@@ -134,7 +138,9 @@ impl AsyncWrite for Pipe {
         }
         direction.writes += 1;
         direction.bytes.extend(&bytes[..count]);
-        direction.reader.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = direction.reader.take() {
+            waker.wake();
+        }
         Poll::Ready(Ok(count))
     }
 
@@ -147,7 +153,9 @@ impl AsyncWrite for Pipe {
     fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut direction = self.write.lock().unwrap();
         direction.closed = true;
-        direction.reader.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = direction.reader.take() {
+            waker.wake();
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -157,8 +165,12 @@ impl Drop for Pipe {
         for direction in [&self.read, &self.write] {
             let mut direction = direction.lock().unwrap();
             direction.closed = true;
-            direction.reader.take().into_iter().for_each(Waker::wake);
-            direction.writer.take().into_iter().for_each(Waker::wake);
+            if let Some(waker) = direction.reader.take() {
+                waker.wake();
+            }
+            if let Some(waker) = direction.writer.take() {
+                waker.wake();
+            }
         }
     }
 }

@@ -58,13 +58,17 @@ impl Core {
         let mut silent = self.other_voters();
         silent.retain(|&voter| !votes.has_responded(voter));
         if matches!(self.role, Role::PreCandidate { .. }) {
-            silent.into_iter().for_each(|voter| self.request_prevote(voter));
+            for voter in silent {
+                self.request_prevote(voter);
+            }
         } else if self.is_split(&silent) {
             self.pre_campaign();
         } else if self.term_is_durable() {
             let last = self.log.last();
             let commit = self.log.safe_commit_id();
-            silent.into_iter().for_each(|voter| self.send_then(voter, Body::Vote { last, forced: false, commit }));
+            for voter in silent {
+                self.send_then(voter, Body::Vote { last, forced: false, commit });
+            }
         }
     }
 

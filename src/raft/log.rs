@@ -248,7 +248,9 @@ impl Log {
         (self.submitted, self.committed, self.emitted, self.applied) = (last.index, last.index, last.index, last.index);
         self.durable = Index(0);
         self.volatile_conf_commits.clear();
-        self.outstanding.iter_mut().for_each(|persist| persist.last = Index(0));
+        for persist in &mut self.outstanding {
+            persist.last = Index(0);
+        }
         self.rewrite_seq = PersistSeq(self.submitted_seq.0 + 1);
     }
 

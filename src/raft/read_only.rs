@@ -53,7 +53,9 @@ impl ReadOnly {
             return;
         }
         let older = |reader: &Reader| matches!(reader, Reader::Remote(from, _) if *from == member);
-        self.rounds.iter_mut().for_each(|round| round.readers.retain(|reader| !older(reader)));
+        for round in &mut self.rounds {
+            round.readers.retain(|reader| !older(reader));
+        }
         self.rounds.retain(|round| !round.readers.is_empty());
         self.pending.retain(|reader| !older(reader));
         self.add(reader);

@@ -100,7 +100,9 @@ impl RequestQueue {
             }
             let (bytes, waker) = next.remove();
             state.held += bytes;
-            waker.into_iter().for_each(Waker::wake);
+            if let Some(waker) = waker {
+                waker.wake();
+            }
         }
         self.is_stuck.store(false, Ordering::SeqCst);
     }

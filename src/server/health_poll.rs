@@ -31,7 +31,9 @@ pub(super) async fn poll_members(own: Handle, links: Links, timers: Arc<dyn Time
             let own = own.clone();
             let record = async move {
                 let answer = response.await.ok().and_then(|bytes| HealthAnswer::decode(bytes).ok());
-                answer.iter().for_each(|answer| own.check_is_not_a_clone(answer, uptime));
+                if let Some(answer) = &answer {
+                    own.check_is_not_a_clone(answer, uptime);
+                }
                 own.on_health_answer(member, answer, committed);
             };
             links.executor().spawn(record).detach();

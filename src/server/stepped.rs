@@ -197,7 +197,9 @@ impl Stepped {
             return Ok(true);
         }
         self.pending.is_clean_shutdown.store(true, Ordering::Relaxed);
-        self.run.take().into_iter().for_each(|run| run.shut_down(true));
+        if let Some(run) = self.run.take() {
+            run.shut_down(true);
+        }
         Ok(false)
     }
 
@@ -319,7 +321,9 @@ impl Drop for Stepped {
 
 impl PendingIo {
     fn work(&self, job: Option<Job>) {
-        job.into_iter().for_each(|job| run_job(&self.shared, job));
+        if let Some(job) = job {
+            run_job(&self.shared, job);
+        }
     }
 }
 
@@ -386,7 +390,9 @@ impl Drop for Outbox {
     fn drop(&mut self) {
         if self.0.is_clean_shutdown.load(Ordering::Relaxed) {
             let jobs = std::mem::take(&mut *lock(&self.0.jobs));
-            jobs.into_iter().for_each(|job| self.0.work(Some(job)));
+            for job in jobs {
+                self.0.work(Some(job));
+            }
         }
     }
 }

@@ -19,7 +19,9 @@ impl Consent {
 
     /// Prints the `risks` of a plan, and asks if there are any. Returns false for a dry run, and fails if the operator declines.
     pub fn is_given_to(self, risks: &[String]) -> Result<bool, Exit> {
-        risks.iter().for_each(|risk| println_escaped!("Warning: {risk}."));
+        for risk in risks {
+            println_escaped!("Warning: {risk}.");
+        }
         if self.dry_run {
             println_lossy!("{DRY_RUN}");
             return Ok(false);

@@ -48,7 +48,9 @@ impl frame::Body for Message {
                 to.put(&[APPEND]);
                 ids(to, &[*prev]);
                 numbers(to, &[commit.0]);
-                entries.iter().for_each(|entry| write_entry(to, entry));
+                for entry in entries {
+                    write_entry(to, entry);
+                }
             }
             Body::Appended { matched } => {
                 to.put(&[APPENDED]);
@@ -72,7 +74,9 @@ impl frame::Body for Message {
                 to.put(&[SNAPSHOT]);
                 ids(to, &[*last]);
                 numbers(to, &[conf.voters.len() as u64]);
-                conf.voters.iter().chain(&conf.learners).for_each(|member| numbers(to, &[member.0]));
+                for member in conf.voters.iter().chain(&conf.learners) {
+                    numbers(to, &[member.0]);
+                }
             }
             Body::ReadIndex { number } => {
                 to.put(&[READ_INDEX]);
@@ -91,11 +95,15 @@ impl frame::Body for Message {
 }
 
 fn numbers(to: &mut impl Put, numbers: &[u64]) {
-    numbers.iter().for_each(|number| to.put(&number.to_le_bytes()));
+    for number in numbers {
+        to.put(&number.to_le_bytes());
+    }
 }
 
 fn ids(to: &mut impl Put, ids: &[LogId]) {
-    ids.iter().for_each(|id| numbers(to, &[id.term.0, id.index.0]));
+    for id in ids {
+        numbers(to, &[id.term.0, id.index.0]);
+    }
 }
 
 fn write_entry(to: &mut impl Put, entry: &Entry) {

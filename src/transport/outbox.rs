@@ -189,7 +189,9 @@ impl Outbox {
         drop(queue);
         self.space_freed.notify(usize::MAX);
         // Compute the checksums outside the lock.
-        taken.iter().for_each(|outbound| frame::put(out, outbound.kind(), outbound));
+        for outbound in &taken {
+            frame::put(out, outbound.kind(), outbound);
+        }
     }
 
     /// Discards the queued messages and rejects all future ones.

@@ -181,7 +181,9 @@ impl Peer {
                         in_flight.remove(&number).map(|response| response.send(Err(Unreachable::NotSent)));
                     }
                 }
-                in_flight.drain().for_each(|(_, response)| drop(response.send(Err(Unreachable::Lost))));
+                for (_, response) in in_flight.drain() {
+                    drop(response.send(Err(Unreachable::Lost)));
+                }
             }
             // The latest votes and heartbeats stay queued for the next connection, although they
             // will be stale.

@@ -252,7 +252,9 @@ impl Pool {
             bytes > HELD_AT_START * self.options.segment_bytes
         });
         let newest = self.released.split_off(excess.map_or(0, |last| last + 1));
-        newest.into_iter().for_each(|segment| self.release(segment, now));
+        for segment in newest {
+            self.release(segment, now);
+        }
     }
 
     fn end_retention_if_disk_is_low(&mut self) {

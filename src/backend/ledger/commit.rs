@@ -97,8 +97,12 @@ impl Ledger {
         freed.extend(&self.last().free_list_pages);
 
         let mut sums = self.sums.write().expect("a writer panicked");
-        freed.iter().for_each(|page| sums.free(*page));
-        written.iter().chain(&free_list.pages).for_each(|(page, sum)| sums.set(*page, *sum));
+        for page in &freed {
+            sums.free(*page);
+        }
+        for (page, sum) in written.iter().chain(&free_list.pages) {
+            sums.set(*page, *sum);
+        }
         if !is_current || listed.pages.iter().any(|page| sums.is_live(*page)) {
             return Err(meta.corrupt(&self.path, "the free list is not that of the last commit: the disk has lost a write"));
         }

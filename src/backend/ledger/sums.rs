@@ -81,7 +81,9 @@ impl Recorder {
 impl Observer for &Recorder {
     fn on_page(&mut self, page: u64, bytes: Option<&[u8]>) -> Result<(), Fault> {
         self.sums.borrow_mut().set(page, PageSums::sum_of(bytes.expect("this observer reads whole values")));
-        self.list.borrow_mut().iter_mut().for_each(|list| list.push(page));
+        if let Some(list) = self.list.borrow_mut().as_mut() {
+            list.push(page);
+        }
         Ok(())
     }
 }

@@ -112,7 +112,9 @@ pub fn write_piece(header: &Header, mut keyspace: StoreSnapshot, producer: &Prod
         if let Some(error) = failure {
             return Err(Fault::new(format!("cannot encode the changes after revision {}: {error}", header.from)));
         }
-        chunk.extend((!has_more).then_some(END));
+        if !has_more {
+            chunk.push(END);
+        }
         context.update(&chunk);
         producer.send(Chunk { bytes: std::mem::take(&mut chunk).into(), remaining: 0 })?;
         if !has_more {

@@ -267,7 +267,9 @@ impl<'a> Replay<'a> {
         if header.has_all_leases {
             self.leases.clear();
         }
-        header.revoked.iter().for_each(|id| _ = self.leases.remove(id));
+        for id in &header.revoked {
+            _ = self.leases.remove(id);
+        }
         self.leases.extend(leases);
         self.revision = header.revision;
         self.compacted = self.compacted.max(header.compacted);

@@ -55,7 +55,9 @@ impl Resolver for NameResolver {
         let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
         let found = smol::block_on(reach::resolve(&format!("{}:{port}", uri.host().unwrap_or_default())))?;
         let mut addresses = self.empty();
-        found.into_iter().take(MAX_ADDRESSES).for_each(|address| addresses.push(address));
+        for address in found.into_iter().take(MAX_ADDRESSES) {
+            addresses.push(address);
+        }
         Ok(addresses)
     }
 }

@@ -42,7 +42,9 @@ pub fn run(command: &Command, options: &Options) -> Result<Surveyed, Exit> {
     let with_k3s = RefCell::new(Vec::new());
     let inspect = |address: &str| {
         let (machine, has_k3s) = survey::inspect(&options.ssh, address);
-        with_k3s.borrow_mut().extend(has_k3s.then(|| address.to_owned()));
+        if has_k3s {
+            with_k3s.borrow_mut().push(address.to_owned());
+        }
         println_escaped!("{address}: {}", survey::describe(&machine));
         machine
     };
@@ -50,7 +52,9 @@ pub fn run(command: &Command, options: &Options) -> Result<Surveyed, Exit> {
     let survey =
         if options.ssh.is_enabled { survey::explore(command.addresses(directory), directory, &inspect) } else { Survey::new() };
     let plan = plan::plan(command, directory, &survey)?;
-    plan.notes.iter().flat_map(|note| note.lines()).for_each(|line| println_escaped!("{line}"));
+    for line in plan.notes.iter().flat_map(|note| note.lines()) {
+        println_escaped!("{line}");
+    }
     let steps = Steps { plan: &plan, options };
     if options.dry_run {
         steps.describe();

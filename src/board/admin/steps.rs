@@ -24,8 +24,12 @@ impl Steps<'_> {
         for install in &self.plan.installs {
             println_lossy!("Would install: {}{}", install.board.name, self.flags(install));
         }
-        self.plan.disabled.iter().for_each(|board| println_lossy!("Would disable bramble.service on {}", board.name));
-        self.plan.gaps.iter().for_each(|gap| println_escaped!("Warning: {gap}."));
+        for board in &self.plan.disabled {
+            println_lossy!("Would disable bramble.service on {}", board.name);
+        }
+        for gap in &self.plan.gaps {
+            println_escaped!("Warning: {gap}.");
+        }
     }
 
     /// Takes the steps with `--ssh`, or else prints them.
@@ -39,7 +43,9 @@ impl Steps<'_> {
             }
             return Ok(());
         }
-        self.plan.gaps.iter().for_each(|gap| println_escaped!("Warning: {gap}."));
+        for gap in &self.plan.gaps {
+            println_escaped!("Warning: {gap}.");
+        }
         self.install()?;
         for board in &self.plan.disabled {
             println_lossy!("\nDisabling bramble.service on {}.", board.name);
@@ -66,7 +72,9 @@ impl Steps<'_> {
             outcome.map_err(|why| failures.push(format!("cannot install the folder of {name}: {why}"))).is_ok()
         });
         if remaining.iter().all(|install| install.on_failure == OnFailure::Warn) {
-            failures.iter().for_each(|failure| println_escaped!("Warning: {failure}. Later, run `bramble cluster sync --ssh`."));
+            for failure in &failures {
+                println_escaped!("Warning: {failure}. Later, run `bramble cluster sync --ssh`.");
+            }
             return Ok(());
         }
         println_lossy!("\nThese steps remain:\n");

@@ -187,7 +187,9 @@ fn read_folders(dir: &Path, record: Record) -> Result<Directory, Exit> {
         for key in certificates::fingerprints(&path)? {
             directory.record.issued.0.entry(key).or_insert_with(|| name.clone());
         }
-        directory.vacant.extend(path.join(VACANT).exists().then_some(name));
+        if path.join(VACANT).exists() {
+            directory.vacant.insert(name);
+        }
     }
     Ok(directory)
 }

@@ -52,7 +52,9 @@ pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<(), Exit
     for backup in backups.iter().filter(|file| is_own(file)) {
         let log = dir.join(log_name(backup));
         let pieces = if log.is_symlink() { Vec::new() } else { OsDisk.list(&log).unwrap_or_default() };
-        pieces.iter().for_each(|piece| give(&log.join(piece), owner));
+        for piece in &pieces {
+            give(&log.join(piece), owner);
+        }
         give(&log, owner);
         give(&dir.join(&backup.name), owner);
     }

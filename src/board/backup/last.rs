@@ -29,7 +29,9 @@ pub fn save_stopped(dir: &Path) -> Result<(), Exit> {
     carried::refresh(&dirs)?;
     let includes = config.backups.as_ref().map_or(&[][..], |backups| &backups.includes);
     let (attachments, warnings) = read_includes(&dirs.carried_files(), includes);
-    warnings.iter().for_each(|warning| println_escaped!("Warning: {warning}"));
+    for warning in &warnings {
+        println_escaped!("Warning: {warning}");
+    }
     let recipients = service.variable("ETCD_BACKUP_RECIPIENT").into_iter().flat_map(|list| list.split(',')).map(str::parse);
     let recipients: Vec<Recipient> = recipients.collect::<Result<_, String>>().map_err(Exit::error)?;
 

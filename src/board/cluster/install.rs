@@ -73,7 +73,9 @@ pub fn install(dir: &Path, options: &Options) -> Result<(), Exit> {
     let (mut record, warnings) = facts.record()?;
     // The revocations also outlast a damaged or half-installed folder.
     record.revoked.merge(&read_list(&Path::new(INSTALLED).join(REVOKED)).unwrap_or_default());
-    warnings.iter().for_each(|warning| println_escaped!("Warning: {warning}."));
+    for warning in &warnings {
+        println_escaped!("Warning: {warning}.");
+    }
     service.boards = Some((record.roster.clone(), board.clone()));
     let settings = Settings::new(&record.roster, &board).adapt_to(&service.found)?;
     let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;

@@ -32,7 +32,9 @@ pub fn plan((action, question): &Decision, name: &str, remove: &[String]) {
         Action::Found => "move any store aside, and found a new, EMPTY cluster",
     };
     println_lossy!("Plan for {name}: {text}.");
-    remove.iter().for_each(|member| println_escaped!("Also remove any member named {member}."));
+    for member in remove {
+        println_escaped!("Also remove any member named {member}.");
+    }
     let instead =
         format!("If the cluster already exists, start its other boards instead, and run `bramble cluster replace {name} --ssh`.");
     match question {

@@ -98,7 +98,9 @@ impl Settings {
     /// The text of `bramble.env`.
     pub fn environment_file(&self) -> String {
         let mut text = format!("{NOTICE} Other settings go in /etc/default/bramble.\n");
-        self.fixed.iter().for_each(|(name, value)| _ = writeln!(text, "{name}={value}"));
+        for (name, value) in &self.fixed {
+            _ = writeln!(text, "{name}={value}");
+        }
         text
     }
 
@@ -109,7 +111,9 @@ impl Settings {
             "{NOTICE}\n[Service]\nLoadCredential=cluster.key:{INSTALLED}/{MEMBER_KEY}\nEnvironmentFile={INSTALLED}/bramble.env\n\
              EnvironmentFile=-{FOUNDING_SETTINGS}\n"
         );
-        self.defaults.iter().for_each(|(name, value)| _ = writeln!(text, "Environment={name}={value}"));
+        for (name, value) in &self.defaults {
+            _ = writeln!(text, "Environment={name}={value}");
+        }
         text
     }
 }

@@ -181,7 +181,9 @@ fn finish(service: &Service, place: &Place, step: Step, disk: &Store, files: &Fi
     };
     if is_serving {
         println_escaped!("bramble.service serves the store in {}.", place.dir.display());
-        installed_destination(service).iter().for_each(|destination| warn_of_shared_device(destination, &place.dir));
+        if let Some(destination) = &installed_destination(service) {
+            warn_of_shared_device(destination, &place.dir);
+        }
         if step != Step::Move {
             print_step_after_replacement(files.record().as_ref());
         }

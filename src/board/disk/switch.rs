@@ -33,7 +33,9 @@ pub fn fill(place: &Place, step: Step, from: &DataDir, present: &Store, disk: &S
         Step::AwaitRestore => store::block_empty_start(&to.root)?,
         // The marker makes the next start skip past the recorded revision.
         Step::AdoptInstead if disk.intact().is_some_and(|store| store.is_alone()) => {
-            present.intact().into_iter().for_each(|store| record_restore(&to.root, store.revision));
+            if let Some(store) = present.intact() {
+                record_restore(&to.root, store.revision);
+            }
             to.set(Marker::Restored)?;
         }
         Step::Adopt | Step::AdoptInstead => {}
@@ -87,7 +89,9 @@ fn copy(from: &DataDir, to: &DataDir, original: &Store) -> Result<(), Exit> {
     }
     // The next start replaces a damaged copy.
     Attachments::load(&from.carried_files()).unwrap_or_default().store(&to.carried_files())?;
-    DatedRevision::of_last_restore(&from.root).into_iter().for_each(|last| record_restore(&to.root, last.revision));
+    if let Some(last) = DatedRevision::of_last_restore(&from.root) {
+        record_restore(&to.root, last.revision);
+    }
     staging.commit()?;
     Ok(if from.has(Marker::Restored) { to.set(Marker::Restored) } else { Ok(()) }?)
 }

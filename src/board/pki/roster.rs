@@ -165,7 +165,9 @@ impl Roster {
         }
         for Board { name, addresses, is_founder, replaces } in &self.boards {
             _ = write!(text, "{name}={}{}", addresses.join(","), if *is_founder { " founder" } else { "" });
-            replaces.iter().for_each(|dead| _ = write!(text, " replaces={dead}"));
+            for dead in replaces {
+                _ = write!(text, " replaces={dead}");
+            }
             text.push('\n');
         }
         text

@@ -39,8 +39,12 @@ impl Request {
         let mut words = vec!["sudo bramble restore".to_owned()];
         words.extend(self.source.iter().map(|text| if Destination::is_url(text) { shell_argument(text) } else { path(text) }));
         words.extend(self.identity.iter().map(|file| format!("--identity {}", path(file))));
-        words.extend(self.no_files.then(|| "--no-files".into()));
-        words.extend(self.no_resume.then(|| "--no-resume".into()));
+        if self.no_files {
+            words.push("--no-files".into());
+        }
+        if self.no_resume {
+            words.push("--no-resume".into());
+        }
         // An age would name a later moment by the time that the command runs.
         let at = self.at.clone().map(|(at, text)| (at, if matches!(at, At::Time(_)) { at.to_string() } else { text }));
         words.join(" ") + &Request { at, ..self.clone() }.selection()

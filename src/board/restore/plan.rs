@@ -71,7 +71,9 @@ impl Plan {
     /// Prints the present state, the chosen one and the losses.
     pub fn report(&self, present: &Present) {
         report_present(present);
-        self.lines.iter().for_each(|line| println_escaped!("{line}"));
+        for line in &self.lines {
+            println_escaped!("{line}");
+        }
         if !matches!(present, Present::Missing | Present::Salvaged(_)) {
             println_lossy!("The present store will be moved aside, not deleted.");
         }

@@ -68,7 +68,9 @@ pub fn replace(
         Exit::error(format!("cannot write the new store: {}.{kept} Remove the cause and run this command again", fault.cause()))
     })?;
     record_restore(&service.config.data_dir, revision);
-    restored.warnings.iter().for_each(|warning| println_escaped!("Warning: {warning}"));
+    for warning in &restored.warnings {
+        println_escaped!("Warning: {warning}");
+    }
     println_lossy!("Restored {} keys at revision {}.", restored.keys, restored.revision);
     Ok(())
 }

@@ -21,7 +21,9 @@ impl Traces {
         let data_dir = &service.config.data_dir;
         let is_reserved = journal.is_unfinished() && journal.last.is_plausible() && DataDir::at(data_dir).staging().exists();
         let mut used = plan.listed.clone();
-        used.extend((!is_reserved).then_some(journal.last));
+        if !is_reserved {
+            used.push(journal.last);
+        }
         used.extend(DatedRevision::of_last_restore(data_dir));
         used.extend(service.highest_peer_revision().map(|revision| DatedRevision::new(revision, &[])));
         used.retain(DatedRevision::is_plausible);

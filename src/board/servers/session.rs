@@ -87,7 +87,11 @@ impl Session {
             match line.strip_prefix(RESPONSE) {
                 Some(json) => break serde_json::from_str::<Result<T, String>>(json).map_err(|_| Failure::Lost)?,
                 None if line.is_empty() => {}
-                None if is_quiet && !line.starts_with("Warning") => kept.extend((kept.len() < MAX_KEPT_LINES).then_some(line)),
+                None if is_quiet && !line.starts_with("Warning") => {
+                    if kept.len() < MAX_KEPT_LINES {
+                        kept.push(line);
+                    }
+                }
                 None => println_escaped!("  {}: {line}", self.name),
             }
         };

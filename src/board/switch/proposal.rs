@@ -223,7 +223,9 @@ impl Proposal {
              times, but nothing else. To sync every write, add --no-low-wear."
                 .to_owned()
         }));
-        self.details.extend((present.low_wear && !self.tuning.low_wear).then(|| "Every write is synced again.".to_owned()));
+        if present.low_wear && !self.tuning.low_wear {
+            self.details.push("Every write is synced again.".to_owned());
+        }
     }
 
     fn describe_variables(&mut self, board: &Board) {

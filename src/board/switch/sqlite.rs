@@ -58,7 +58,9 @@ pub fn replace(database: &Path, store: &Backup) -> Result<(), Exit> {
     fs::rename(&staged, database).map_err(|error| Fault::io("rename", &staged, &error))?;
     _ = remove_staging();
     sync_dir(parent(database))?;
-    export.warnings().iter().for_each(|warning| println_escaped!("Warning: {warning}."));
+    for warning in &export.warnings() {
+        println_escaped!("Warning: {warning}.");
+    }
     println_escaped!("Wrote {} keys to {}, and compared them with the store.", export.keys(), database.display());
     Ok(())
 }

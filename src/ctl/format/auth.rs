@@ -88,7 +88,9 @@ impl Printable for UserDetails<'_> {
 
 impl Printable for AuthUserListResponse {
     fn simple(&self, out: &mut Output) {
-        self.users.iter().for_each(|user| out.line(user));
+        for user in &self.users {
+            out.line(user);
+        }
     }
 
     fn fields(&self, _: &mut Output) -> bool {
@@ -106,7 +108,9 @@ impl Printable for AuthUserListResponse {
 
 impl Printable for AuthRoleListResponse {
     fn simple(&self, out: &mut Output) {
-        self.roles.iter().for_each(|role| out.line(role));
+        for role in &self.roles {
+            out.line(role);
+        }
     }
 
     fn fields(&self, out: &mut Output) -> bool {
@@ -138,7 +142,9 @@ impl Printable for RoleDetails<'_> {
                 out.line("\t[, <open ended>");
             }
             let permits = |permission: &&Permission| [access, Type::Readwrite].map(i32::from).contains(&permission.perm_type);
-            response.perm.iter().filter(permits).for_each(|permission| permission_line(permission, out));
+            for permission in response.perm.iter().filter(permits) {
+                permission_line(permission, out);
+            }
         }
     }
 

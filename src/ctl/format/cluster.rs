@@ -19,8 +19,12 @@ impl Printable for MemberListResponse {
         for member in &self.members {
             out.field("ID", id(member.id, out.hex));
             out.field("Name", quote(&member.name));
-            member.peer_ur_ls.iter().for_each(|url| out.field("PeerURL", quote(url)));
-            member.client_ur_ls.iter().for_each(|url| out.field("ClientURL", quote(url)));
+            for url in &member.peer_ur_ls {
+                out.field("PeerURL", quote(url));
+            }
+            for url in &member.client_ur_ls {
+                out.field("ClientURL", quote(url));
+            }
             out.field("IsLearner", member.is_learner);
             out.line("");
         }
@@ -94,7 +98,9 @@ impl Printable for MembershipChange {
 
 impl Printable for AlarmResponse {
     fn simple(&self, out: &mut Output) {
-        self.alarms.iter().for_each(|alarm| out.line(format_args!("memberID:{} alarm:{}", alarm.member_id, kind(alarm.alarm))));
+        for alarm in &self.alarms {
+            out.line(format_args!("memberID:{} alarm:{}", alarm.member_id, kind(alarm.alarm)));
+        }
     }
 
     fn fields(&self, out: &mut Output) -> bool {

@@ -34,12 +34,16 @@ fn kv_fields(prefix: &str, kv: &KeyValue, out: &mut Output) {
 
 impl Printable for RangeResponse {
     fn simple(&self, out: &mut Output) {
-        self.kvs.iter().for_each(|kv| lines(kv, out));
+        for kv in &self.kvs {
+            lines(kv, out);
+        }
     }
 
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
-        self.kvs.iter().for_each(|kv| kv_fields("", kv, out));
+        for kv in &self.kvs {
+            kv_fields("", kv, out);
+        }
         out.field("More", self.more);
         out.field("Count", self.count);
         true
@@ -57,12 +61,16 @@ impl Printable for RangeResponse {
 impl Printable for PutResponse {
     fn simple(&self, out: &mut Output) {
         out.line("OK");
-        self.prev_kv.iter().for_each(|kv| lines(kv, out));
+        if let Some(kv) = &self.prev_kv {
+            lines(kv, out);
+        }
     }
 
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
-        self.prev_kv.iter().for_each(|kv| kv_fields("Prev", kv, out));
+        if let Some(kv) = &self.prev_kv {
+            kv_fields("Prev", kv, out);
+        }
         true
     }
 
@@ -78,13 +86,17 @@ impl Printable for PutResponse {
 impl Printable for DeleteRangeResponse {
     fn simple(&self, out: &mut Output) {
         out.line(self.deleted);
-        self.prev_kvs.iter().for_each(|kv| lines(kv, out));
+        for kv in &self.prev_kvs {
+            lines(kv, out);
+        }
     }
 
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
         out.field("Deleted", self.deleted);
-        self.prev_kvs.iter().for_each(|kv| kv_fields("Prev", kv, out));
+        for kv in &self.prev_kvs {
+            kv_fields("Prev", kv, out);
+        }
         true
     }
 
@@ -142,7 +154,9 @@ impl Printable for WatchResponse {
     fn simple(&self, out: &mut Output) {
         for event in &self.events {
             out.line(kind(event));
-            event.prev_kv.iter().chain(&event.kv).for_each(|kv| lines(kv, out));
+            for kv in event.prev_kv.iter().chain(&event.kv) {
+                lines(kv, out);
+            }
         }
     }
 
@@ -150,8 +164,12 @@ impl Printable for WatchResponse {
         header_lines(&self.header, out);
         for event in &self.events {
             out.field("Type", kind(event));
-            event.prev_kv.iter().for_each(|kv| kv_fields("Prev", kv, out));
-            event.kv.iter().for_each(|kv| kv_fields("", kv, out));
+            if let Some(kv) = &event.prev_kv {
+                kv_fields("Prev", kv, out);
+            }
+            if let Some(kv) = &event.kv {
+                kv_fields("", kv, out);
+            }
         }
         true
     }

@@ -96,7 +96,9 @@ impl Printable for TimeToLive {
         out.field("ID", lease(self.0.id, out.hex));
         out.field("TTL", self.0.ttl);
         out.field("GrantedTTL", self.0.granted_ttl);
-        self.0.keys.iter().for_each(|key| out.field("Key", quote_bytes(key)));
+        for key in &self.0.keys {
+            out.field("Key", quote_bytes(key));
+        }
         true
     }
 
@@ -112,12 +114,16 @@ impl Printable for TimeToLive {
 impl Printable for LeaseLeasesResponse {
     fn simple(&self, out: &mut Output) {
         out.line(format_args!("found {} leases", self.leases.len()));
-        self.leases.iter().for_each(|lease| out.line(lease_id(lease.id)));
+        for lease in &self.leases {
+            out.line(lease_id(lease.id));
+        }
     }
 
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
-        self.leases.iter().for_each(|status| out.field("ID", lease(status.id, out.hex)));
+        for status in &self.leases {
+            out.field("ID", lease(status.id, out.hex));
+        }
         true
     }
 

@@ -54,7 +54,9 @@ impl Printable for Listing {
     }
 
     fn fields(&self, out: &mut Output) -> bool {
-        self.0.rows.iter().for_each(|row| print_fields(&self.0.columns, row, out));
+        for row in &self.0.rows {
+            print_fields(&self.0.columns, row, out);
+        }
         true
     }
 
@@ -105,8 +107,16 @@ impl LongListing {
         let rows = rows.into_records().map(|row| row.cells);
         match format {
             Format::Simple => print_aligned(columns, &widths, rows.map(|row| escaped(&row)), out),
-            Format::Table => table_lines(columns, &widths, rows.map(|row| escaped(&row))).for_each(|line| out.line(line)),
-            Format::Fields => rows.for_each(|row| print_fields(columns, &row, out)),
+            Format::Table => {
+                for line in table_lines(columns, &widths, rows.map(|row| escaped(&row))) {
+                    out.line(line);
+                }
+            }
+            Format::Fields => {
+                for row in rows {
+                    print_fields(columns, &row, out);
+                }
+            }
             Format::Json => {
                 out.bytes(b"[");
                 for (at, row) in rows.enumerate() {
@@ -134,6 +144,8 @@ fn print_aligned(columns: &[&str], widths: &[usize], rows: impl Iterator<Item = 
 }
 
 fn print_fields(columns: &[&str], row: &[String], out: &mut Output) {
-    columns.iter().zip(row).for_each(|(name, cell)| out.field(name, quote(cell)));
+    for (name, cell) in columns.iter().zip(row) {
+        out.field(name, quote(cell));
+    }
     out.line("");
 }

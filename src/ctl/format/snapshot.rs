@@ -8,7 +8,9 @@ use crate::mvcc::HashKv;
 
 impl Printable for SnapshotStatus {
     fn simple(&self, out: &mut Output) {
-        self.table().iter().for_each(|table| table.simple(out));
+        if let Some(table) = &self.table() {
+            table.simple(out);
+        }
     }
 
     fn fields(&self, out: &mut Output) -> bool {
@@ -37,7 +39,9 @@ impl Printable for SnapshotStatus {
 
 impl Printable for HashKv {
     fn simple(&self, out: &mut Output) {
-        self.table().iter().for_each(|table| table.simple(out));
+        if let Some(table) = &self.table() {
+            table.simple(out);
+        }
     }
 
     fn fields(&self, out: &mut Output) -> bool {

@@ -73,7 +73,9 @@ impl Contents<'_> {
             Err(Undecodable::Encrypted(_) | Undecodable::NotAnObject) => {}
             Err(problem) => emit('+', &format!("({problem})")),
         }
-        lines.iter().for_each(|line| emit('+', line));
+        for line in &lines {
+            emit('+', line);
+        }
         compare("", None, rest.as_ref(), emit);
     }
 
@@ -123,7 +125,11 @@ pub fn difference(name: &Name, values: [Option<&[u8]>; 2], show_secrets: bool, e
 /// the old one, so its placeholder would be the same.
 fn mark_hidden_changes(shown: &mut Value, before: &Value, after: &Value) {
     match shown {
-        Value::Object(fields) => fields.iter_mut().for_each(|(key, value)| mark_hidden_changes(value, &before[key], &after[key])),
+        Value::Object(fields) => {
+            for (key, value) in fields.iter_mut() {
+                mark_hidden_changes(value, &before[key], &after[key]);
+            }
+        }
         Value::String(placeholder) if after != placeholder.as_str() && !before.is_null() && before != after => {
             placeholder.push_str(" (changed)");
         }

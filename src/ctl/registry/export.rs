@@ -107,7 +107,9 @@ fn release_addresses(service: &mut Value, is_assigned: &dyn Fn(&str) -> bool) {
     if is_assigned("nodePort")
         && let Some(Value::Array(ports)) = service.pointer_mut("/spec/ports")
     {
-        ports.iter_mut().for_each(|port| remove(port, "/nodePort"));
+        for port in ports.iter_mut() {
+            remove(port, "/nodePort");
+        }
     }
 }
 

@@ -188,7 +188,9 @@ fn named(path: &str, names: &[(u32, &str, Shape)], field: &Field<'_>, lines: &mu
         }
         (Wire::Bytes(bytes), Shape::Fields(names)) => {
             let mut parts = Vec::new();
-            fields(bytes).unwrap_or_default().iter().for_each(|field| named("", names, field, &mut parts));
+            for field in &fields(bytes).unwrap_or_default() {
+                named("", names, field, &mut parts);
+            }
             let parts: Vec<&str> = parts.iter().map(|part| part.trim_start_matches('.')).collect();
             lines.push(format!("{path}: {}", parts.join(", ")));
         }

@@ -85,7 +85,9 @@ pub fn files(line: &CommandLine) -> Result<(), Exit> {
     }
     if line.is_given("extract") {
         let paths = backup.attachments.extract(&lossless::path(line.text("extract")))?;
-        paths.iter().for_each(|path| println_escaped!("{}", path.display()));
+        for path in &paths {
+            println_escaped!("{}", path.display());
+        }
         return Ok(());
     }
     for file in backup.attachments.iter() {
@@ -144,7 +146,9 @@ pub fn read_identities(files: &[String]) -> Result<Identities, Exit> {
 
 /// Prints each warning on a line of stderr.
 pub fn print_warnings(warnings: &[String]) {
-    warnings.iter().for_each(|warning| eprintln_lossy!("Warning: {}", escape::text(warning)));
+    for warning in warnings {
+        eprintln_lossy!("Warning: {}", escape::text(warning));
+    }
 }
 
 fn member_config(line: &CommandLine) -> Result<Box<Config>, Exit> {

@@ -93,7 +93,9 @@ fn save_stopped(line: &CommandLine, path: &Path, encoding: &Encoding) -> Result<
     let is_on_stdout = matches!(target, Target::Stdout(_));
     let verified = with_elapsed("Verifying", || member.verify()).map_err(suggest_salvage)?;
     verified.check_has_data()?;
-    verified.notes.iter().for_each(|note| eprintln_lossy!("Note: {}", escape::text(note)));
+    for note in &verified.notes {
+        eprintln_lossy!("Note: {}", escape::text(note));
+    }
     let file = SnapshotWriter::new(target, path, encoding)?;
     with_progress(|progress| backup::save(verified.view, file, progress))?;
     eprintln_lossy!("Saved {} keys at revision {}", verified.stats.keys, verified.stats.current);

@@ -87,7 +87,9 @@ fn print_page(session: &mut Session, at: usize, page: &[u8], flags: &ConnectionF
     }
     // A member of an earlier release does not escape its page.
     let escape = if session.format == Format::Json { escape::json } else { escape::text };
-    String::from_utf8_lossy(page).lines().for_each(|line| session.out.line(escape(&flags.add_to(line))));
+    for line in String::from_utf8_lossy(page).lines() {
+        session.out.line(escape(&flags.add_to(line)));
+    }
     session.out.flush()
 }
 
@@ -106,7 +108,9 @@ fn print_problems(
         session.out.line(format!("{}:", escape::text(endpoint)));
     }
     for problem in problems {
-        problem.to_string().lines().for_each(|line| session.out.line(escape::text(&flags.add_to(line))));
+        for line in problem.to_string().lines() {
+            session.out.line(escape::text(&flags.add_to(line)));
+        }
     }
     session.out.flush()
 }
@@ -128,7 +132,9 @@ impl Outage {
 
     fn print(&self) {
         eprintln_lossy!("{}", escape::text(&self.error));
-        self.diagnosis.iter().for_each(|problem| eprintln_lossy!("{problem}"));
+        if let Some(problem) = &self.diagnosis {
+            eprintln_lossy!("{problem}");
+        }
     }
 }
 

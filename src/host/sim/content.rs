@@ -50,7 +50,9 @@ impl Dirty {
 impl Content {
     /// Makes all writes durable.
     pub(super) fn sync(&mut self) {
-        std::mem::take(&mut self.dirty).into_iter().for_each(|dirty| dirty.apply(&mut self.durable));
+        for dirty in std::mem::take(&mut self.dirty) {
+            dirty.apply(&mut self.durable);
+        }
     }
 
     /// Makes only the last write durable.

@@ -457,7 +457,9 @@ impl Disk for SimDisk {
         let (now, later) = std::mem::take(&mut state.pending).into_iter().partition(|change| change.dir() == Some(dir));
         state.pending = later;
         let now: Vec<Change> = now;
-        now.iter().for_each(|change| state.durable.apply(change));
+        for change in &now {
+            state.durable.apply(change);
+        }
         Ok(())
     }
 

@@ -75,7 +75,9 @@ fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
     remove_unfinished_checkpoints(parent(db))?;
     space::check(parent(db), footprint.bytes() + source.plan.tail_bytes, config.quota_backend_bytes)?;
     let (staged, warnings) = source.stage(db, wal_dir, WAL_NUMBER, &|_, _, _| {})?;
-    warnings.iter().for_each(|warning| log::warn!("{warning}"));
+    for warning in &warnings {
+        log::warn!("{warning}");
+    }
     let original = db.with_extension("etcd");
     keep_original(db, &original)?;
     let stats = staged.install()?;

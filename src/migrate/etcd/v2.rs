@@ -66,7 +66,9 @@ impl Node {
     fn add_to(&self, keys: &mut UserKeys, path: &str) {
         let expiry = Expiry::parse(&self.expire_time);
         keys.insert(path, if self.children.is_some() { Item::Directory(expiry) } else { Item::Key(expiry) });
-        self.list(&[]).for_each(|(name, child)| child.add_to(keys, &format!("{path}/{name}")));
+        for (name, child) in self.list(&[]) {
+            child.add_to(keys, &format!("{path}/{name}"));
+        }
     }
 }
 
@@ -98,7 +100,9 @@ impl Store {
         let members: Option<Vec<Member>> = root.list(&["0", "members"]).map(|(id, node)| member(parse_id(id)?, node)).collect();
         let removed: Option<Vec<MemberId>> = root.list(&["0", "removed_members"]).map(|(id, _)| parse_id(id)).collect();
         let mut user_keys = UserKeys::default();
-        root.list(&["1"]).for_each(|(name, node)| node.add_to(&mut user_keys, name));
+        for (name, node) in root.list(&["1"]) {
+            node.add_to(&mut user_keys, name);
+        }
         Some(Store { membership: Membership::of(members.filter(|members| !members.is_empty())?, removed?, None), user_keys })
     }
 }

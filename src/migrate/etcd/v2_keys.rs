@@ -150,7 +150,9 @@ impl UserKeys {
         if self.next_expiry.is_some_and(is_due) {
             let due: Vec<String> =
                 self.items.iter().filter(|(_, item)| is_due(item.expiry())).map(|(path, _)| path.clone()).collect();
-            due.iter().for_each(|path| self.remove(path));
+            for path in &due {
+                self.remove(path);
+            }
             self.next_expiry = self.items.values().map(|item| item.expiry()).min();
         }
     }

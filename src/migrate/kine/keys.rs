@@ -52,7 +52,9 @@ impl LiveKeys {
         /// The most that a row's encoding adds to its key and value: six tags, two lengths and four numbers.
         const MAX_ENCODING_BYTES: usize = 6 + 2 * 4 + 4 * 10;
         let mut footprint = Footprint::default();
-        self.puts.iter().for_each(|(key, put)| footprint.add_row(key.len() + put.value_bytes + MAX_ENCODING_BYTES));
+        for (key, put) in &self.puts {
+            footprint.add_row(key.len() + put.value_bytes + MAX_ENCODING_BYTES);
+        }
         footprint.bytes()
     }
 }

@@ -219,7 +219,9 @@ impl WatchHub {
         assert!(revision >= state.published, "published {revision} after {}", state.published);
         state.published = revision;
         drop(state);
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     fn publish_transaction(&self, state: &mut HubState, transaction: &[Arc<Event>], wakers: &mut Vec<Waker>) {
@@ -278,7 +280,9 @@ impl WatchHub {
         assert!(revision >= state.published, "revision {revision} is below published revision {}", state.published);
         state.published = revision;
         drop(state);
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     /// Opens a stream with no watches.

@@ -65,7 +65,9 @@ impl Files {
             Err(why) => {
                 log::warn!(error:% = why; "replacing the unusable self-signed certificate; keeping its files as *.old");
                 // The cause may be repairable, and clients may trust this certificate. A missing file is no error.
-                [&self.cert, &self.key].into_iter().for_each(|path| _ = fs::rename(path, path.with_extension("old")));
+                for path in [&self.cert, &self.key] {
+                    _ = fs::rename(path, path.with_extension("old"));
+                }
                 false
             }
         }

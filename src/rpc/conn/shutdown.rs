@@ -139,8 +139,10 @@ impl Drop for Registration {
         let mut connections = self.registry.lock();
         connections.wakers.remove(&self.id);
         connections.unidentified.remove(&self.id);
-        if connections.wakers.is_empty() {
-            connections.last.take().into_iter().for_each(Waker::wake);
+        if connections.wakers.is_empty()
+            && let Some(waker) = connections.last.take()
+        {
+            waker.wake();
         }
     }
 }

@@ -219,7 +219,9 @@ impl ResponseQueue {
             return Err(ClientGone);
         }
         state.segments.push_back(first.charged_to(&self.held));
-        rest.for_each(|segment| state.segments.push_back(segment.charged_to(&self.held)));
+        for segment in rest {
+            state.segments.push_back(segment.charged_to(&self.held));
+        }
         wake(&mut state.sender);
         Ok(())
     }

@@ -123,7 +123,9 @@ impl Repair<'_> {
         let mut tables = Vec::new();
         scan_intact(commit, &mut |table, key, value| {
             bytes += (key.len() + value.len()) as u64;
-            tables.extend((table != Table::Row).then(|| (table, key.to_vec(), value.to_vec())));
+            if table != Table::Row {
+                tables.push((table, key.to_vec(), value.to_vec()));
+            }
             Ok(())
         })?;
         let mut builder = CheckpointBuilder::create_with(self.db, bytes, true)?;

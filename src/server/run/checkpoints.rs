@@ -211,7 +211,9 @@ impl Checkpoints {
             *delay = Duration::ZERO;
         }
         let compacted = self.shared.state.store.stats().compacted;
-        self.compactions.iter_mut().for_each(|(revision, _)| *revision = compacted);
+        for (revision, _) in &mut self.compactions {
+            *revision = compacted;
+        }
     }
 
     /// Frees the compacted rows that no checkpoint has written, and continues pruning if necessary.

@@ -183,7 +183,9 @@ impl ConsistencyCheck {
             HashOutcome::Hashed { hash, is_copy } if is_comparable(&hash, own) => {
                 incomparable.remove(&member);
                 hashes.insert(member, hash);
-                copies.extend(is_copy.then_some(member));
+                if is_copy {
+                    copies.insert(member);
+                }
             }
             // Under load, a healthy member is often a few entries behind.
             HashOutcome::Behind if !self.shared.lifecycle.in_initial_check() => {
@@ -229,7 +231,9 @@ impl ConsistencyCheck {
         let revision = own.revision;
         hashes.insert(id, own);
         let corrupt = outliers(&own, &hashes);
-        copies.extend(self.shared.repairs.record().is_copy.then_some(id));
+        if self.shared.repairs.record().is_copy {
+            copies.insert(id);
+        }
         let mut witnesses = hashes.clone();
         witnesses.retain(|member, _| !copies.contains(member));
         let majority = majority_hash(core.conf(), &own, &witnesses);
@@ -359,7 +363,9 @@ fn others(core: &Core) -> impl Iterator<Item = MemberId> + '_ {
 fn outliers(own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Vec<MemberId> {
     let comparable = |hash: &&HashKv| is_comparable(hash, own);
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
-    hashes.values().filter(comparable).for_each(|hash| *counts.entry(hash.hash).or_default() += 1);
+    for hash in hashes.values().filter(comparable) {
+        *counts.entry(hash.hash).or_default() += 1;
+    }
     let all: usize = counts.values().sum();
     if counts.len() <= 1 {
         return Vec::new();

@@ -52,12 +52,16 @@ impl EventLoop {
         if !commit.is_empty() {
             self.apply(commit)?;
         }
-        lost_reads.into_iter().for_each(|id| self.reads.on_lost(id));
+        for id in lost_reads {
+            self.reads.on_lost(id);
+        }
         if let Some(started) = reads.into_iter().filter_map(|read| self.reads.on_confirmed(read)).max() {
             self.leader.on_confirmed(started);
         }
         self.reads.serve(self.applied.index);
-        snapshots.into_iter().for_each(|member| self.send_snapshot(member));
+        for member in snapshots {
+            self.send_snapshot(member);
+        }
         if removed {
             self.presence.on_removed(true);
         }

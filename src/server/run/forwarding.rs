@@ -137,8 +137,12 @@ impl Forwarding {
     pub fn stop(&mut self) {
         metrics::PROPOSALS_FAILED.add(self.len() as u64);
         let sent = self.sent.drain().map(|(_, sent)| (sent.at, sent.proposal));
-        self.waiting.drain(..).chain(sent).for_each(|(_, proposal)| respond(proposal.responder, Err(Error::Stopped)));
-        self.unsent.drain(..).for_each(|request| respond(request.responder, Err(Error::Stopped)));
+        for (_, proposal) in self.waiting.drain(..).chain(sent) {
+            respond(proposal.responder, Err(Error::Stopped));
+        }
+        for request in self.unsent.drain(..) {
+            respond(request.responder, Err(Error::Stopped));
+        }
     }
 
     /// Fails the requests that are older than `timeout`. `cause` maps a start time to the error.
@@ -160,7 +164,9 @@ impl Forwarding {
             respond(proposal.responder, Err(cause(at)));
         }
         let unsent = self.unsent.extract_if(.., |request| is_late(request.at));
-        unsent.for_each(|request| respond(request.responder, Err(cause(request.at))));
+        for request in unsent {
+            respond(request.responder, Err(cause(request.at)));
+        }
         self.in_flight.retain(|_, pending| !matches!(pending, InFlight::Leader(_, request) if request.responder.is_canceled()));
         // Dropping the responder fails the request.
         self.in_flight.retain(|_, pending| !matches!(pending, InFlight::Peer(request) if request.at + PEER_TIMEOUT <= now));
@@ -244,13 +250,17 @@ impl Forwarding {
         // Sorted by request id, which is the order of arrival.
         let lost: BTreeSet<u64> = self.sent.iter().filter(|(_, sent)| is_lost(sent)).map(|(id, _)| *id).collect();
         for id in lost.iter().rev() {
-            self.sent.remove(id).into_iter().for_each(|sent| self.waiting.push_front((sent.at, sent.proposal)));
+            if let Some(sent) = self.sent.remove(id) {
+                self.waiting.push_front((sent.at, sent.proposal));
+            }
         }
     }
 
     /// Forgets the fences: whether the snapshot includes the sent proposals is unknown.
     pub fn on_snapshot_installed(&mut self) {
-        self.sent.values_mut().for_each(|sent| sent.fence = None);
+        for sent in self.sent.values_mut() {
+            sent.fence = None;
+        }
     }
 
     /// Sends all queued proposals and requests to another member that is the leader of `term`.
@@ -278,7 +288,9 @@ impl Forwarding {
 
     /// Fails the queued requests with `NotLeader`, so that their callers handle them locally.
     pub fn return_unsent_requests(&mut self) {
-        self.unsent.drain(..).for_each(|request| respond(request.responder, Err(Error::NotLeader)));
+        for request in self.unsent.drain(..) {
+            respond(request.responder, Err(Error::NotLeader));
+        }
     }
 
     /// Handles the outcome of peer request `number`, and returns it if it was a hash request. A request

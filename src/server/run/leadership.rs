@@ -150,14 +150,18 @@ impl LeaderState {
     pub fn notify_waiters(&mut self, core: &Core) {
         if !self.waiters.is_empty() && (!core.is_leader() || self.is_established(core)) {
             let result = if core.is_leader() { Ok(()) } else { Err(Error::NotLeader) };
-            self.waiters.drain(..).for_each(|(_, responder)| respond(responder, result.clone()));
+            for (_, responder) in self.waiters.drain(..) {
+                respond(responder, result.clone());
+            }
         }
     }
 
     /// Fails the waiters that are older than `timeout`. `cause` maps a start time to the error.
     pub fn time_out(&mut self, now: Duration, timeout: Duration, cause: impl Fn(Duration) -> Error) {
         let late = self.waiters.extract_if(.., |(at, _)| *at + timeout <= now);
-        late.for_each(|(at, responder)| respond(responder, Err(cause(at))));
+        for (at, responder) in late {
+            respond(responder, Err(cause(at)));
+        }
     }
 
     /// Returns a function that maps the start time of a timed-out request to etcd's error for it.

@@ -354,7 +354,9 @@ impl EventLoop {
             Input::ReportLog(from, query, responder) => {
                 self.check_sender(from)?;
                 self.donor.on_log_query(from);
-                query.base.into_iter().for_each(|base| self.core.adopt_commit(base.id()));
+                if let Some(base) = query.base {
+                    self.core.adopt_commit(base.id());
+                }
                 self.process_effects()?;
                 respond(responder, Ok(donor::report_log(&self.core, &query)));
             }

@@ -134,7 +134,9 @@ impl Presence {
             let can_serve = !core.is_leader() || leader.is_established(core);
             if can_serve && !self.shared.lifecycle.in_initial_check() {
                 self.finish_replacement(io);
-                self.on_ready.take().into_iter().for_each(|on_ready| on_ready());
+                if let Some(on_ready) = self.on_ready.take() {
+                    on_ready();
+                }
             }
             return;
         }

@@ -178,7 +178,9 @@ impl Proposals {
     /// Fails all proposals because the event loop is stopping.
     pub fn stop(&mut self) {
         metrics::PROPOSALS_FAILED.add(self.queue.proposed.len() as u64);
-        self.queue.proposed.drain(..).for_each(|proposed| respond(proposed.responder, Err(Error::Stopped)));
+        for proposed in self.queue.proposed.drain(..) {
+            respond(proposed.responder, Err(Error::Stopped));
+        }
     }
 
     /// Fails the requests that are older than `timeout`. Their entries stay in the log, so the

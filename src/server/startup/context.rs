@@ -112,7 +112,9 @@ pub(super) struct Startup<'a> {
 impl Startup<'_> {
     /// Tells the peers and the service manager that the member waits, or no longer does.
     pub fn publish(&self, report: Option<WaitReport>) {
-        self.cluster.hooks.status.into_iter().for_each(|status| status.set_report(report));
+        if let Some(status) = self.cluster.hooks.status {
+            status.set_report(report);
+        }
     }
 
     /// Forgets all verdicts, once the files that they apply to are superseded or the operator has overruled them.

@@ -238,7 +238,9 @@ impl Fetcher<'_> {
             damaged.set_wal_aside(self.log.number)?;
         }
         commit.run(storage)?;
-        start.repairs.record().replaced_at.extend((!self.is_outdated).then(|| start.host.clock.unix_time().as_secs()));
+        if !self.is_outdated {
+            start.repairs.record().replaced_at.push(start.host.clock.unix_time().as_secs());
+        }
         start.repairs.save_or_warn();
         Ok(())
     }

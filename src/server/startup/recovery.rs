@@ -334,7 +334,9 @@ impl RecoveredWal {
         let mut tail = self.entries.split_off(at);
         (tail[0].kind, tail[0].data) = (EntryKind::Normal, Bytes::new());
         let term = Term(self.hard_state.term.0 + 1);
-        tail.iter_mut().for_each(|entry| entry.id.term = term);
+        for entry in &mut tail {
+            entry.id.term = term;
+        }
         self.append(HardState { term, vote: Some(own), ..self.hard_state }, tail)
     }
 

@@ -294,7 +294,9 @@ impl ApplyBatch<'_> {
         for set in &self.unlisted {
             let mut lessor = self.state.lessor();
             // The transaction may have put a key again after deleting it.
-            set.keys().filter(|key| !self.batch.exists(key)).for_each(|key| _ = lessor.detach(&key));
+            for key in set.keys().filter(|key| !self.batch.exists(key)) {
+                _ = lessor.detach(&key);
+            }
         }
         let held = written.held;
         written.response.map(|body| response(BudgetedResponse { response: body, held }))

@@ -73,7 +73,11 @@ impl LiveAuth {
         let AuthData { state, tokens } = &mut *self.write();
         state.apply(caller, change)?;
         match change {
-            AuthChange::Login(login) => index.into_iter().for_each(|index| tokens.insert(index.0, login, now)),
+            AuthChange::Login(login) => {
+                if let Some(index) = index {
+                    tokens.insert(index.0, login, now);
+                }
+            }
             AuthChange::Disable(_) => tokens.clear(),
             AuthChange::UserDelete(delete) => tokens.revoke_user(&delete.name),
             AuthChange::UserChangePassword(change) => tokens.revoke_user(&change.name),

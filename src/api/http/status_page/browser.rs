@@ -48,7 +48,9 @@ fn degraded_cluster() -> MemberStatus {
     health.leader = Some(1);
     health.setup = Setup { is_service: true, is_managed: true, ..Setup::default() };
     health.members = vec![member(1, "pi1"), member(2, "pi2"), member(3, "pi3")];
-    health.members.iter_mut().for_each(|member| member.client_urls = vec![format!("https://{}.local:2379", member.name)]);
+    for member in &mut health.members {
+        member.client_urls = vec![format!("https://{}.local:2379", member.name)];
+    }
     health.members[2].contact.silence = Duration::from_secs(840);
     health.figures.store = Stats { current: 1_281_460, keys: 9217, ..Stats::default() };
     health.figures.db_in_use_bytes = 1_830_000_000;

@@ -181,15 +181,23 @@ impl QueueState {
             self.keys.revision = event.revision.main;
             match event.kind {
                 EventKind::Put => self.keys.insert(&event.kv),
-                EventKind::Delete => self.keys.remove(&event.key).into_iter().for_each(|revision| self.wake(revision)),
+                EventKind::Delete => {
+                    if let Some(revision) = self.keys.remove(&event.key) {
+                        self.wake(revision);
+                    }
+                }
             }
         }
-        self.keys.oldest().into_iter().for_each(|revision| self.wake(revision));
+        if let Some(revision) = self.keys.oldest() {
+            self.wake(revision);
+        }
     }
 
     /// Wakes the waiters whose key was created at `revision`.
     fn wake(&self, revision: i64) {
-        self.wakers.range((revision, 0)..=(revision, u64::MAX)).for_each(|(_, waker)| waker.wake_by_ref());
+        for (_, waker) in self.wakers.range((revision, 0)..=(revision, u64::MAX)) {
+            waker.wake_by_ref();
+        }
     }
 
     fn wake_all(&self) {

@@ -66,7 +66,9 @@ impl Planner<'_> {
     pub(super) fn wait_only_for_the_last(&mut self) {
         let has_card = |install: &Install| self.cards.is_empty() || self.card(&install.board.name).is_some();
         let last = self.plan.installs.iter().rposition(has_card).unwrap_or_default();
-        self.plan.installs[..last].iter_mut().for_each(|install| install.no_wait = true);
+        for install in &mut self.plan.installs[..last] {
+            install.no_wait = true;
+        }
     }
 
     /// Reports the members that no command reaches, because they are no boards.

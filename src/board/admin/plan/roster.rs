@@ -117,7 +117,9 @@ impl Planner<'_> {
             self.note("Two boards remain, and tolerate no failure.");
         }
         self.install_others(&[], &leaving, OnFailure::Stop);
-        removed.into_iter().for_each(|board| self.disable(board));
+        for board in removed {
+            self.disable(board);
+        }
         Ok(())
     }
 
@@ -159,7 +161,9 @@ impl Planner<'_> {
             return Err(Exit::bad_args(format!("{} is the name of a client: give the board another name", board.name)));
         }
         let roster = &mut self.plan.directory.record.roster;
-        roster.boards.iter_mut().for_each(|other| other.replaces.retain(|dead| *dead != board.name));
+        for other in &mut roster.boards {
+            other.replaces.retain(|dead| *dead != board.name);
+        }
         roster.push(board).map_err(Exit::bad_args)
     }
 

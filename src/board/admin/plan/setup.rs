@@ -122,7 +122,9 @@ impl Planner<'_> {
             return Ok(());
         }
         let name = self.plan.installs[0].board.name.clone();
-        self.plan.directory.record.roster.boards.iter_mut().for_each(|board| board.is_founder = board.name == name);
+        for board in &mut self.plan.directory.record.roster.boards {
+            board.is_founder = board.name == name;
+        }
         self.plan.installs[0].on_failure = OnFailure::Stop;
         self.note(format!("{name} founds the cluster with its data."));
         Ok(())

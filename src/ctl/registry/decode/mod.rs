@@ -127,7 +127,11 @@ pub fn hide_secret(secret: &mut Value) {
     for (name, value) in secret.as_object_mut().into_iter().flatten() {
         match name.as_str() {
             "apiVersion" | "kind" | "type" | "immutable" => {}
-            "metadata" => value.get_mut("annotations").into_iter().for_each(|value| hide_members(value, false)),
+            "metadata" => {
+                if let Some(value) = value.get_mut("annotations") {
+                    hide_members(value, false);
+                }
+            }
             name => hide_members(value, name == "data"),
         }
     }

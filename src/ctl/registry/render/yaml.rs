@@ -37,7 +37,9 @@ impl Writer<'_> {
     }
 
     fn write(&mut self, text: &str) {
-        text.chars().for_each(|c| self.push(c));
+        for c in text.chars() {
+            self.push(c);
+        }
     }
 
     fn new_line(&mut self, indent: usize) {
@@ -60,7 +62,9 @@ impl Writer<'_> {
             Value::Object(members) if !members.is_empty() => {
                 // The order of keys is not transitive, which `sort` may answer with a panic. A heap does not.
                 let mut sorted = BinaryHeap::new();
-                members.keys().for_each(|key| sorted.push(std::cmp::Reverse(Key(key))));
+                for key in members.keys() {
+                    sorted.push(std::cmp::Reverse(Key(key)));
+                }
                 while let Some(std::cmp::Reverse(Key(key))) = sorted.pop() {
                     self.member(key, &members[key], indent);
                     if !sorted.is_empty() {
@@ -109,9 +113,13 @@ impl Writer<'_> {
             () if has_indicator(text) => Some('\''),
             () => None,
         };
-        quote.into_iter().for_each(|quote| self.push(quote));
+        if let Some(quote) = quote {
+            self.push(quote);
+        }
         self.folded(text, quote, may_fold.then_some(indent));
-        quote.into_iter().for_each(|quote| self.push(quote));
+        if let Some(quote) = quote {
+            self.push(quote);
+        }
     }
 
     /// Writes the inside of a plain or quoted scalar. With an `indent`, a long line is broken at a space.

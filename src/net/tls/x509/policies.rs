@@ -50,7 +50,9 @@ impl<'a> State<'a> {
         let mut valid = HashSet::new();
         for policy in asserted.map(|policy| policy.policy_id.as_bytes()) {
             if policy != ANY_POLICY {
-                valid.extend(self.expects(policy).then_some(policy));
+                if self.expects(policy) {
+                    valid.insert(policy);
+                }
             } else if self.inhibit_any_policy > 0 || is_self_issued_ca {
                 valid.extend(self.expected.iter().copied());
             }

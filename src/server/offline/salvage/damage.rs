@@ -73,7 +73,9 @@ impl Damage {
             }
             Salvaged::Row(Table::Row, key, row) => {
                 let Some((revision, fields)) = parse_row(key, row) else { return self.add(Salvaged::Gap) };
-                self.gaps.iter_mut().rev().take_while(|gap| gap.end.is_none()).for_each(|gap| gap.end = Some(revision.main));
+                for gap in self.gaps.iter_mut().rev().take_while(|gap| gap.end.is_none()) {
+                    gap.end = Some(revision.main);
+                }
                 self.last = Some(revision.main);
                 if !fields.is_tombstone() {
                     row.clone_into(&mut self.last_put);
@@ -195,7 +197,9 @@ impl Damage {
     }
 
     fn list_corrupt_keys(&self, keys: &mut KeyList) {
-        self.gaps.iter().filter_map(|gap| gap.row.as_ref()).for_each(|row| keys.add(&row.key));
+        for row in self.gaps.iter().filter_map(|gap| gap.row.as_ref()) {
+            keys.add(&row.key);
+        }
     }
 }
 

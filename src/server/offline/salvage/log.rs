@@ -28,7 +28,9 @@ impl<'m> Log<'m> {
     pub fn of(member: &'m StoppedMember, stored: &Stored) -> Result<Log<'m>, Fault> {
         let mut numbers = Vec::new();
         for number in WAL_NUMBERS.into_iter().filter(|_| stored.identity.is_none()) {
-            numbers.extend(Wal::exists(&Host::real(), &wal_dir(&member.wal, number))?.then_some(number));
+            if Wal::exists(&Host::real(), &wal_dir(&member.wal, number))? {
+                numbers.push(number);
+            }
         }
         let dir = wal_dir(&member.wal, numbers.first().copied().unwrap_or(stored.log));
         Ok(Log { dir, marker_dir: &member.member, identity: stored.identity, is_ambiguous: numbers.len() > 1 })
