@@ -250,7 +250,7 @@ flags! {
         "proxy" proxy: ProxyOff = "off", "mode of etcd 3.5's v2 proxy. Only off is accepted.", no_effect "the v2 proxy was removed from etcd";
         "strict-reconfig-check" strict_reconfig_check: bool = "true", "reject membership changes that would cause a loss of quorum.";
         "pre-vote" pre_vote: bool = "true", "run Raft's pre-vote phase, so that a rejoining member does not disrupt the leader.", no_effect "pre-vote is always enabled";
-        "auto-compaction-retention" auto_compaction_retention: String = "0", "amount of history that automatic compaction keeps: a duration such as 30m or a number of hours in periodic mode, a number of revisions in revision mode. 0 disables automatic compaction.";
+        "auto-compaction-retention" auto_compaction_retention: String = "0", "amount of key history that automatic compaction keeps: a duration such as 30m or a number of hours in periodic mode, a number of revisions in revision mode. 0 disables automatic compaction.";
         "auto-compaction-mode" auto_compaction_mode: String = "periodic", "unit of --auto-compaction-retention: periodic (time) or revision.";
         "v2-deprecation" v2_deprecation: V2Deprecation = "write-only", "stage of the v2 store's removal.", no_effect "there is no v2 store";
     }
@@ -337,7 +337,7 @@ flags! {
         "restore-if-empty" restore_if_empty: bool = "false", "if a single member has no data, restore its newest backup at startup, with a revision bump. It waits for one instead of starting empty.";
     }
     "Quota (not in etcd)" {
-        "auto-disarm-nospace" auto_disarm_nospace: bool = "false", "recover from a full store: admit the writes that Kubernetes needs to delete and compact, compact its history early, and clear the NOSPACE alarm below 90% of --quota-backend-bytes. The packaged service sets it.";
+        "auto-disarm-nospace" auto_disarm_nospace: bool = "false", "recover from a full store: admit the writes that Kubernetes needs to delete and compact, compact its old revisions early, and clear the NOSPACE alarm below 90% of --quota-backend-bytes. The packaged service sets it.";
         "auto-defrag" auto_defrag: bool = "false", "defragment in the background when most of the database file is free. The packaged service sets it.";
     }
     "Memory (not in etcd)" {

@@ -142,7 +142,7 @@ impl Rejoiner<'_> {
         let store = store.intact().cloned().unwrap_or_default();
         let fate = decide(&store, self.service.config.dirs().verdict(), self.board, &found.quorum.view())?;
         if fate == Fate::GiveUp && (self.dry_run || !self.is_confirmed) {
-            println_lossy!("This board has a history of its own, up to revision {}.", store.revision);
+            println_lossy!("This board has writes of its own, up to revision {}.", store.revision);
             confirm(&format!("Give up its writes for the data of {}?", found.source), self.is_confirmed)?;
             self.is_confirmed = true;
         }
@@ -252,7 +252,7 @@ pub enum Fate {
     Keep,
     /// It moves aside.
     Replace,
-    /// It moves aside if the operator agrees, because it has a history of its own.
+    /// It moves aside if the operator agrees, because it has diverged.
     GiveUp,
 }
 

@@ -277,7 +277,7 @@ impl ConsistencyCheck {
         }
         let persistent: Vec<MemberId> = members.iter().copied().filter(|id| self.incomparable[id] >= MAX_INCOMPARABLE).collect();
         if !persistent.is_empty() {
-            log::warn!(members:% = list(&persistent); "hashes stay incomparable: those members lag, or have another history");
+            log::warn!(members:% = list(&persistent); "hashes stay incomparable: those members lag, or have diverged");
         }
         self.shared.lifecycle.set_incomparable(persistent);
     }

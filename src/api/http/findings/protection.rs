@@ -28,7 +28,7 @@ pub fn corruption(health: &Health) -> Vec<Finding> {
     let incomparable = health.members.iter().filter(|member| integrity.incomparable.contains(&member.id)).map(|member| {
         let message = format!(
             "This member's data could not be compared with that of member {} in several checks: one of them lags, or they have \
-             different histories.",
+             diverged.",
             member.label()
         );
         Finding::new("hashes-incomparable", Warning, message).run(client_command(health, "endpoint hashkv --cluster"))
