@@ -9,7 +9,8 @@ set -Eeuo pipefail
 here=$(dirname "$(realpath "$0")")
 etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
 kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
-all=(sqlite etcd fresh bloated refusals rollback-sqlite rollback-etcd kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd
+all=(quick-start sqlite etcd fresh bloated refusals rollback-sqlite rollback-etcd
+    kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd
     servers-etcd35 servers-etcd36 servers-failures servers-power-cuts servers-by-hand servers-dead-board)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"

@@ -133,6 +133,21 @@ check_left() {
     [ "$(as_root pi1 systemctl is-active bramble || true)" = inactive ] || fail "Bramble should stay off"
 }
 
+# The script of .github/workflows/k3s.yml.
+scenario_quick_start() {
+    local order
+    for order in k3s-first bramble-first; do
+        flash pi1
+        rm -f "$box/state/usb.disk"
+        mount_disk pi1 usb
+        "$here/../../package/fill-installer.sh" >"$box/pi1/home/pi/install.sh"
+        on pi1 "cp /lab/current.deb \$(dpkg-deb --showformat='bramble_\${Version}_\${Architecture}.deb' -W /lab/current.deb)
+            sha256sum *.deb >SHA256SUMS"
+        on pi1 "NO_KUBELET=1 /lab/guest/quick-start.sh . $order sudo k3s install"
+        fails pi1 "/lab/guest/quick-start.sh . $order sudo k3s install" 'already has k3s or Bramble'
+    done
+}
+
 scenario_sqlite() {
     set_up_k3s sqlite
     create_kubernetes_objects on-sqlite
