@@ -9,7 +9,7 @@ set -Eeuo pipefail
 here=$(dirname "$(realpath "$0")")
 etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
 kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
-all=(quick-start sqlite etcd fresh bloated refusals rollback-sqlite rollback-etcd
+all=(quick-start checklist sqlite etcd fresh bloated refusals rollback-sqlite rollback-etcd
     kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd
     servers-etcd35 servers-etcd36 servers-failures servers-power-cuts servers-by-hand servers-dead-board)
 # shellcheck source=package/container.sh

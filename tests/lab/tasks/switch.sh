@@ -148,6 +148,32 @@ scenario_quick_start() {
     done
 }
 
+# checklist_step NUMBER PATTERN: runs the commands of that step of CONTRIBUTING.md on a terminal, and checks their output.
+checklist_step() {
+    awk -v step="^$1[.] " '$0 ~ step { found = 1 } found && /```/ { fences++; next } fences == 1' "$here/../../CONTRIBUTING.md" \
+        >"$box/pi1/home/pi/step"
+    answering y pi1 'bash -eo pipefail step'
+    said "$2"
+}
+
+scenario_checklist() {
+    set_up_k3s sqlite
+    rm -f "$box/state/usb.disk"
+    mount_disk pi1 usb
+    checklist_step 1 real
+    check_uses external
+    checklist_step 2 server/token
+    checklist_step 3 'configmap/trial created'
+    kubectl create configmap last-write
+    cut_power pi1
+    switch_on pi1
+    check_uses external
+    checklist_step 4 'power cut'
+    changes_nothing checklist_step 5 /mnt/usb/bramble/pi1
+    checklist_step 6 '"last-write" deleted'
+    check_uses sqlite
+}
+
 scenario_sqlite() {
     set_up_k3s sqlite
     create_kubernetes_objects on-sqlite
