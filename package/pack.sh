@@ -35,7 +35,7 @@ fill() {
 
 # guides FOLDER: copies the pages that README.md links to, and the files that those pages use.
 guides() {
-    for guide in ARCHITECTURE.md CONTRIBUTING.md cross/README.md docs/*.md docs/internals/*.md docs/img/* docs/moving.sh docs/monitoring/alerts.yml docs/monitoring/dashboard.json; do
+    for guide in ARCHITECTURE.md CONTRIBUTING.md cross/README.md docs/*.md docs/internals/*.md docs/img/* docs/moving.sh docs/ansible.yml docs/monitoring/alerts.yml docs/monitoring/dashboard.json; do
         put 644 "$guide" "$1/$guide"
     done
 }
