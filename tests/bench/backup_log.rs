@@ -34,9 +34,8 @@ const INTERVAL_SECS: i64 = 10;
 const ROUNDS: usize = 3;
 /// The updates last about two intervals.
 const BUSY: Load = Load { updates: 30_000, ..card::BUSY };
-const IDLE: Duration = Duration::from_secs(60);
-/// Five of the log's longest pauses, and two of Kubernetes's compactions.
-const LONG_IDLE: Duration = Duration::from_secs(600);
+/// Long enough for several folds of the WAL, five of the log's longest pauses, and two of Kubernetes's compactions.
+const IDLE: Duration = Duration::from_secs(600);
 const BUCKET_INTERVAL_SECS: i64 = 60;
 const ROUND_TRIP: Duration = Duration::from_millis(40);
 const NODES: usize = 3;
@@ -51,8 +50,12 @@ pub fn run() -> Missed {
     report.note(&format!("Updates per second and peak heap in MB, without and with the log: {rounds:.1?}"));
     report.own_row("Backup log: fewer updates on the card, %", 100.0 * (1.0 - rate[1] / rate[0]), Some(5.0));
     report.own_row("  more heap at the peak, MB", heap[1] - heap[0], Some(8.0));
-    let [off, on] =
-        thread::scope(|scope| [false, true].map(|has_log| scope.spawn(move || idle(has_log))).map(|run| run.join().unwrap()));
+    let ([off, on], megabytes, reads) = thread::scope(|scope| {
+        let cards = [false, true].map(|has_log| scope.spawn(move || idle(has_log)));
+        let stick = scope.spawn(stick_megabytes_per_day);
+        let reads = bucket_reads_per_day();
+        (cards.map(|run| run.join().unwrap()), stick.join().unwrap(), reads)
+    });
     report.note(&format!("Idle bytes to the card, without and with the log: {}, {}", off.bytes, on.bytes));
     report.own_row("  more idle writes to the card, %", 100.0 * (on.bytes as f64 / off.bytes as f64 - 1.0), Some(5.0));
     report.note(&format!("The replayed log is generated: that load's objects, {} writes per piece.", off.writes_per_piece));
@@ -61,13 +64,7 @@ pub fn run() -> Missed {
         "The bucket is a mock on loopback that delays each response by {ROUND_TRIP:?}, and each connection by twice that."
     ));
     report.own_row("  the same from a bucket, with a piece a minute, s", replay(&off, Some(bucket())), Some(15.0));
-    let (megabytes, reads) = thread::scope(|scope| {
-        let stick = scope.spawn(stick_megabytes_per_day);
-        let reads = bucket_reads_per_day();
-        (stick.join().unwrap(), reads)
-    });
-    report
-        .note(&format!("The stick is an ext4 loop device, under {LONG_IDLE:?} of the idle load. Full backups are not included."));
+    report.note(&format!("The stick is an ext4 loop device, under {IDLE:?} of the idle load. Full backups are not included."));
     report.own_row("  idle writes to a stick, MB a day", megabytes, Some(150.0));
     report.note("Reads are the GETs and listings of one member's 120 pieces and one full backup, scaled to 1,440 pieces and three members.");
     report.own_row("  bucket reads by three members, per day", reads, Some(2500.0));
@@ -138,8 +135,8 @@ fn stick_megabytes_per_day() -> f64 {
     idle::fill(&server, NODES);
     back_up(&server);
     let before = stick.settle();
-    idle::play(&server, NODES, LONG_IDLE);
-    stick.wear(before).bytes as f64 / 1e6 * Duration::from_hours(24).div_duration_f64(LONG_IDLE)
+    idle::play(&server, NODES, IDLE);
+    stick.wear(before).bytes as f64 / 1e6 * Duration::from_hours(24).div_duration_f64(IDLE)
 }
 
 /// A mock bucket, and its URL, which names the file with the keys.
