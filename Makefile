@@ -8,10 +8,12 @@ STATIC_TARGET = $(shell uname -m)-unknown-linux-musl
 STATIC = $(TARGET_DIR)/$(STATIC_TARGET)/release/bramble
 ARM64_TARGET = aarch64-unknown-linux-musl
 ARM64 = $(TARGET_DIR)/$(ARM64_TARGET)/release/bramble
+ARMV7_TARGET = armv7-unknown-linux-musleabihf
+ARMV6_TARGET = arm-unknown-linux-musleabihf
 TEST = $(CARGO) test --locked
 
 .PHONY: all help run check check-api unit test test-system soak bench performance fuzz bless cross dist test-dist screenshots clean
-.PHONY: release static arm64 oracle oracle-kube released toolchain toolchain-go
+.PHONY: release static arm64 arm32 oracle oracle-kube released toolchain toolchain-go
 .NOTPARALLEL:
 
 all: run
@@ -45,7 +47,7 @@ check-api: toolchain ## Compare the crate's public API with its pinned list; BLE
 
 .PHONY: check-cross audit arm64-dev armv7-dev
 check-cross: toolchain ## Type-check ARMv6; `make test-system` builds the other boards
-	cross/build.sh arm-unknown-linux-musleabihf dev check
+	cross/build.sh $(ARMV6_TARGET) dev check
 
 # promtool reads no dashboards, so each panel's expression becomes a recording rule.
 .PHONY: check-alerts
@@ -105,15 +107,17 @@ cross-binaries: static arm64-dev armv7-dev
 arm64-dev: toolchain
 	if command -v qemu-aarch64 >/dev/null; then cross/build.sh $(ARM64_TARGET) dev; fi
 armv7-dev: toolchain
-	if command -v qemu-arm >/dev/null; then cross/build.sh armv7-unknown-linux-musleabihf dev; fi
+	if command -v qemu-arm >/dev/null; then cross/build.sh $(ARMV7_TARGET) dev; fi
 
 .PHONY: test-upgrade
 test-upgrade: last-release ## Upgrade a cluster from the last release, and repair members of a mixed one
 	RELEASED_DIR=$(RELEASED_DIR) $(TEST) --test tests -- --ignored --test-threads=2 _$(LAST_RELEASE)
 
+BOARD_SUITE = ARMV7_BIN=$(TARGET_DIR)/$(ARMV7_TARGET)/release/bramble ARMV6_BIN=$(TARGET_DIR)/$(ARMV6_TARGET)/release/bramble \
+	tests/board/run.sh $(or $(AT),$(ARM64))
 .PHONY: test-board
 test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board, cut its power and fill its card; needs root
-	tests/board/run.sh $(or $(AT),$(ARM64)) bookworm-small
+	$(BOARD_SUITE) bookworm-small
 
 .PHONY: test-kubeadm
 test-kubeadm: static ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
@@ -175,8 +179,8 @@ soak-registry: release oracle
 	BRAMBLE_BIN=$(RELEASE) $(SOAK) e2e::commands::registry_scale::
 soak-ageing: static
 	BRAMBLE_BIN=$(STATIC) $(SOAK) robustness::ageing::
-soak-board: arm64 released-package
-	RELEASED_PACKAGE=$(RELEASED_PACKAGE) tests/board/run.sh $(ARM64) $(SCENARIOS)
+soak-board: arm64 arm32 released-package
+	RELEASED_PACKAGE=$(RELEASED_PACKAGE) $(BOARD_SUITE) $(SCENARIOS)
 soak-lab: $(if $(AT),,static) oracle last-package
 	rm -rf $(TARGET_DIR)/lab/dist
 	CARGO_TARGET_DIR=$(TARGET_DIR)/lab $(PACK_NATIVE) $(or $(AT),$(STATIC))
@@ -261,9 +265,9 @@ test-install: ## Test install.sh against a server on loopback; needs dpkg, pytho
 release-check: export CI = true
 release-check: ## Build a release, and run the checks that are too long for CI; needs root
 	@test "$$(id -u)" = 0 || { echo "make release-check needs root, for the emulated board and the lab"; exit 1; }
-	@test $(words $(filter $(BOARDS),aarch64 $(shell uname -m))) = 2 || { echo "BOARDS must include aarch64 and this machine"; exit 1; }
+	@test $(words $(filter $(BOARDS),aarch64 armv7 armv6 $(shell uname -m))) = 4 || { echo "BOARDS must include the ARM boards and this machine"; exit 1; }
 	$(MAKE) test-install dist dist-test
-	$(MAKE) test-board AT=$(ARM64)
+	$(BOARD_SUITE) bookworm-small power-cut restore armv6
 	$(MAKE) test-upgrade test-lab AT=$(STATIC) LAST_RELEASE=$(lastword $(filter-out $(LAST_RELEASE),$(RELEASED)))
 	$(MAKE) soak-clients soak-guards
 
@@ -296,6 +300,10 @@ static: toolchain
 arm64: toolchain
 	cross/build.sh $(ARM64_TARGET)
 	cross/check.sh $(ARM64)
+
+arm32: toolchain
+	cross/build.sh $(ARMV7_TARGET)
+	cross/build.sh $(ARMV6_TARGET)
 
 oracle: toolchain-go
 	nice tests/oracle/build.sh etcd etcdctl34
@@ -371,7 +379,7 @@ test-kube: soak-kube
 kube-shaped: soak-kube-load
 fmt clippy doc: check
 board:
-	cross/build.sh armv7-unknown-linux-musleabihf dev && cross/emulate.sh dev armv7
+	cross/build.sh $(ARMV7_TARGET) dev && cross/emulate.sh dev armv7
 bench-slow: NAME = slow-disk
 bench-beside: NAME = background
 figures: NAME = footprint

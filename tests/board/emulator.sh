@@ -12,18 +12,23 @@ qemu=
 
 # select_board SYSTEM-MODEL: gives the board a new card and an empty disk.
 select_board() {
+    local kernel_architecture=arm64
+    page_size=4096
+    machine=aarch64
     case ${1#*-} in
-    small) hardware=(-cpu cortex-a53 -m 512) flavour=arm64 page_size=4096 ;;
+    small) hardware=(-cpu cortex-a53 -m 512) flavour=arm64 ;;
+    pi2) hardware=(-M highmem=off -cpu cortex-a7 -m 1024) flavour=armmp kernel_architecture=armhf machine=armv7l ;;
+    pi4) hardware=(-cpu cortex-a72 -m 2048) flavour=arm64 ;;
     pi5) hardware=(-cpu cortex-a76 -m 1024) flavour=arm64-16k page_size=16384 ;;
     esac
     state=$work/$1
     card=$state/card.img
     disk=$state/disk.img
     console=$state/console
-    prepare_kernel "$flavour"
+    prepare_kernel "$flavour" "$kernel_architecture"
     rm -rf "$state"
     mkdir "$state"
-    format "$card" 1536M rootfs -d "$work/${1%-*}/root"
+    format "$card" 6G rootfs -d "$work/${1%-*}/root"
     format "$disk" 512M disk
     # After `break_drive` has written zeros, blkdebug fails every write. qemu needs the spaces around `=`.
     printf '%s\n' '[set-state]' 'event = "pwritev_zero"' 'new_state = "2"' \
@@ -49,6 +54,7 @@ boot() {
     qemu=$!
     await_line "^@ready $id"
     [ "$(on_board getconf PAGESIZE)" = "$page_size" ] || fail "the kernel should have pages of $page_size bytes"
+    [ "$(on_board uname -m)" = "$machine" ] || fail "the kernel should be built for $machine"
 }
 
 is_on() {

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Builds a board's kernel and card from Debian's ARM64 packages, set up like Raspberry Pi OS. run.sh sources this file.
+# Builds a board's kernel and card from Debian's ARM packages, set up like Raspberry Pi OS. run.sh sources this file.
 
 : "${here:?}" "${work:?}"
 # The packages under test. They appear in /root on the card.
@@ -15,14 +15,19 @@ debian_mirror() {
     apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p
 }
 
-# update_apt DIR SUITE: creates an apt state of its own in DIR, so that this machine's dpkg learns no new architecture.
+# architecture_of SYSTEM: a system is named after its suite, followed by 32 if its programs have 32 bits.
+architecture_of() {
+    if [[ $1 == *32 ]]; then echo armhf; else echo arm64; fi
+}
+
+# update_apt DIR SUITE ARCHITECTURE: creates an apt state in DIR, so that this machine's dpkg learns no new architecture.
 update_apt() {
     rm -rf "$1"
     mkdir -p "$1"/{etc/apt/{apt.conf.d,preferences.d},var/lib/apt/lists/partial,var/cache/apt/archives/partial}
     : >"$1/status"
     echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(debian_mirror) $2 main" >"$1/etc/apt/sources.list"
     {
-        echo "Dir \"$1\"; Dir::State::status \"$1/status\"; APT::Architecture \"arm64\"; APT::Architectures { \"arm64\"; };"
+        echo "Dir \"$1\"; Dir::State::status \"$1/status\"; APT::Architecture \"$3\"; APT::Architectures { \"$3\"; };"
         echo 'APT::Install-Recommends "false"; APT::Sandbox::User "root"; Acquire::Languages "none"; Acquire::Retries "3";'
         apt-config dump | grep -E '^Acquire::(Check-|https?::Proxy)' || true
     } >"$1/apt.conf"
@@ -39,7 +44,7 @@ unpack() {
     ln -s usr/bin usr/sbin usr/lib "$root"
     for deb in "${@:2}"; do
         name=$(dpkg-deb -f "$deb" Package)
-        [ "$(dpkg-deb -f "$deb" Multi-Arch)" != same ] || name+=:arm64
+        [ "$(dpkg-deb -f "$deb" Multi-Arch)" != same ] || name+=:$(dpkg-deb -f "$deb" Architecture)
         dpkg-deb --fsys-tarfile "$deb" |
             tar -C "$root" -xv --keep-directory-symlink --quoting-style=literal --exclude='./usr/share/'{doc,locale,man}'/*' |
             sed 's,^\./$,/.,; s,^\./,/,; s,/$,,' >"$dpkg/info/$name.list"
@@ -62,7 +67,7 @@ configure_debian() {
     echo 0123456789abcdef0123456789abcdef >etc/machine-id
 }
 
-# configure_pi_os SYSTEM: adopts the settings of Raspberry Pi OS.
+# configure_pi_os SUITE: adopts the settings of Raspberry Pi OS.
 configure_pi_os() {
     echo 'LABEL=rootfs / ext4 defaults,noatime 0 1' >etc/fstab
     # timesyncd carries the time over a reboot. It gets no server to ask.
@@ -97,7 +102,7 @@ prepare_system() (
     if [ "$(cat "$dir/unpacked" 2>/dev/null)" != "${SYSTEM_PACKAGES[*]}" ]; then
         echo "downloading Debian $1"
         rm -rf "$dir"
-        update_apt "$dir/apt" "$1"
+        update_apt "$dir/apt" "${1%32}" "$(architecture_of "$1")"
         APT_CONFIG=$dir/apt/apt.conf apt-get -qq --download-only install "${SYSTEM_PACKAGES[@]}"
         unpack "$dir/root" "$dir"/apt/var/cache/apt/archives/*.deb
         rm -r "$dir/apt"
@@ -105,19 +110,19 @@ prepare_system() (
     fi
     cd "$dir/root" || exit
     configure_debian
-    configure_pi_os "$1"
+    configure_pi_os "${1%32}"
     shorten_boot
     install_agent
     rm -f root/*.deb
     cp "$packages"/*.deb root/
 )
 
-# download_kernel FLAVOUR: leaves vmlinuz, busybox and the modules in the current directory.
+# download_kernel FLAVOUR ARCHITECTURE: leaves vmlinuz, busybox and the modules in the current directory.
 download_kernel() {
     local package
     local module
     local file
-    update_apt "$PWD/apt" "$KERNEL_SUITE"
+    update_apt "$PWD/apt" "$KERNEL_SUITE" "$2"
     local -x APT_CONFIG=$PWD/apt/apt.conf
     package=$(apt-cache depends "linux-image-$1" | awk '/Depends: linux-image/ { print $2 }')
     apt-get -qq download "$package" busybox-static
@@ -139,7 +144,7 @@ download_kernel() {
     rm -r apt unpacked ./*.deb
 }
 
-# prepare_kernel FLAVOUR: creates vmlinuz and initrd in $work/FLAVOUR. Debian's kernel has disks and ext4 as modules.
+# prepare_kernel FLAVOUR ARCHITECTURE: creates vmlinuz and initrd in $work/FLAVOUR. Debian's kernel has disks and ext4 as modules.
 prepare_kernel() (
     dir=$work/$1
     if [ "$(cat "$dir/unpacked" 2>/dev/null)" != "${MODULES[*]}" ]; then
@@ -147,7 +152,7 @@ prepare_kernel() (
         rm -rf "$dir"
         mkdir "$dir"
         cd "$dir" || exit
-        download_kernel "$1"
+        download_kernel "$@"
         echo "${MODULES[*]}" >unpacked
     fi
     cd "$dir/initramfs" || exit

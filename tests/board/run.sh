@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Runs the ARM64 Debian package on whole emulated boards, with Debian's kernel and systemd (docs/internals/testing.md).
+# Runs the ARM Debian packages on whole emulated boards, with Debian's kernel and systemd (docs/internals/testing.md).
 # Usage, as root: run.sh ARM64_BINARY [SCENARIO...]
 #
 # A SCENARIO is a name from MATRIX below: a scenario runs on each board that lists it, and a board runs all of its scenarios.
+# The 32-bit systems need ARMV7_BIN and ARMV6_BIN, the binaries for those boards.
 # `upgrade` needs RELEASED_PACKAGE, the ARM64 package of release 0.2.0, which `make soak SUITE=board` builds.
 # Downloads and each board's console log stay in target/board.
 set -euo pipefail
@@ -12,6 +13,8 @@ MATRIX=(
     'bookworm-small power-cut full-card lazytime'
     'trixie-pi5 stalled-card quota full-card failing-card failing-disk'
     'trixie-small upgrade lazytime overlay'
+    'bookworm32-pi2 power-cut restore armv6 address-space'
+    'trixie32-pi4 power-cut restore armv6 address-space'
 )
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -55,6 +58,7 @@ run_board() {
     local board=$1
     local scenario
     shift
+    prepare_packages "${board%-*}"
     prepare_system "${board%-*}"
     select_board "$board"
     boot
@@ -79,6 +83,8 @@ run_row() {
         is_selected "$board" || is_selected "$scenario" || continue
         if [ "$scenario" = upgrade ] && [ ! -f "${RELEASED_PACKAGE:-}" ]; then
             skip board::upgrade "RELEASED_PACKAGE names no file; run make soak SUITE=board"
+        elif [[ $(architecture_of "${board%-*}") == armhf && ! (-f ${ARMV7_BIN:-} && -f ${ARMV6_BIN:-}) ]]; then
+            skip "board::$board::$scenario" "ARMV7_BIN or ARMV6_BIN names no file; run make soak SUITE=board"
         else
             chosen+=("$scenario")
         fi
@@ -86,13 +92,24 @@ run_row() {
     ((${#chosen[@]} == 0)) || run_board "$board" "${chosen[@]}"
 }
 
-# Packs into a directory of its own, so that the output of `make dist` stays as it is.
+# pack BOARD BINARY NAME: packs into a directory of its own, so that the output of `make dist` stays as it is.
 pack() {
-    rm -rf "$work/dist" "$packages"
+    rm -rf "$work/dist"
+    CARGO_TARGET_DIR=$work DPKG_DEB_COMPRESSOR_LEVEL=0 "$here/../../package/pack.sh" "$1" "$(realpath "$2")" >/dev/null
+    cp "$work"/dist/*.deb "$packages/$3.deb"
+}
+
+# prepare_packages SYSTEM
+prepare_packages() {
+    rm -rf "$packages"
     mkdir "$packages"
-    CARGO_TARGET_DIR=$work DPKG_DEB_COMPRESSOR_LEVEL=0 "$here/../../package/pack.sh" aarch64 "$1" >/dev/null
-    cp "$work"/dist/bramble_*_arm64.deb "$packages/bramble.deb"
-    [ ! -f "${RELEASED_PACKAGE:-}" ] || cp "$RELEASED_PACKAGE" "$packages/released.deb"
+    if [ "$(architecture_of "$1")" = armhf ]; then
+        pack armv7 "$ARMV7_BIN" bramble
+        pack armv6 "$ARMV6_BIN" armv6
+    else
+        pack aarch64 "$binary" bramble
+        [ ! -f "${RELEASED_PACKAGE:-}" ] || cp "$RELEASED_PACKAGE" "$packages/released.deb"
+    fi
 }
 
 clean_up() {
@@ -103,7 +120,7 @@ clean_up() {
 }
 
 [ -f "${1:-}" ] || fail "usage: run.sh ARM64_BINARY [SCENARIO...]"
-binary=$(realpath "$1")
+binary=$1
 shift
 selection=$*
 for name; do
@@ -118,7 +135,6 @@ flock -n 9 || fail "another run is using $work"
 current=
 trap clean_up EXIT
 trap 'exit 130' HUP INT TERM
-pack "$binary"
 for row in "${MATRIX[@]}"; do
     read -ra words <<<"$row"
     run_row "${words[@]}"

@@ -23,6 +23,58 @@ scenario_power_cut() {
     (($(acknowledged | tail -n 1 | cut -d' ' -f2) > highest + 1000000)) || fail "the revision should jump by a million"
 }
 
+# The last writes are only in the backup log.
+scenario_restore() {
+    must "the backups should go to the disk" back_up_to_disk
+    must "writes should continue" write_keys 3
+    must "the store should be lost" eval 'systemctl stop bramble && rm -r /var/lib/private/bramble'
+    must "the backup should be restored" bramble restore --yes /mnt/usb
+    expect_no_loss
+    must "writes should resume" write_keys 1
+    must "the restored service should take a backup" bramble backup
+}
+
+# qemu's virt machine has no ARMv6 processor. This runs that binary's system calls, and `make dist-test` its instructions.
+scenario_armv6() {
+    replace_package armv6.deb
+    scenario_power_cut
+    scenario_restore
+    replace_package bramble.deb
+}
+
+replace_package() {
+    must "$1 should install" eval "dpkg -i $1 && sync"
+    must "the service should run the binary of $1" expect_binary_of "$1"
+    expect_no_loss
+}
+
+# A 32-bit server lowers its quota to what one mapping holds. A store of that size must still start, and be saved and restored.
+scenario_address_space() {
+    # Filling and restoring take minutes under emulation.
+    local LIMIT=$((LIMIT * 3))
+    local pid
+    local values
+    must "the backups should pause, because the disk is too small" bramble backup --off --yes
+    pid=$(property MainPID)
+    prints '"DBSizeQuota" : 715827882' bramble endpoint status -w fields || fail "the quota should be two thirds of 1 GiB"
+    prints 'database space exceeded' fill_store || fail "the quota should reject writes"
+    expect_finding alarm-nospace critical
+    [ "$(property MainPID)" = "$pid" ] || fail "a full store should not restart the service"
+    values=$(on_board cat filled)
+    ((values >= 680)) || fail "the store should hold 680 values of 1 MB, not $values"
+
+    switch_off
+    boot
+    await_service
+    expect_no_loss
+    must "a full store should be saved" bramble snapshot save full.db
+    must "a full store should be restored" bramble restore --yes full.db
+    must "the last value should be intact" eval "bramble get filler/$values --print-value-only | head -c -1 | cmp - filler"
+    (($(on_board bramble del --prefix filler/ --command-timeout=1m) >= values)) || fail "a full store should allow deletes"
+    must "the deleted values should be compacted" compact
+    expect_recovery alarm-nospace
+}
+
 scenario_full_card() {
     must "the service should accept a key" bramble put expendable value
     must "the card should fill up" fill_card
@@ -112,7 +164,7 @@ scenario_upgrade() {
 
     # Both sides have changed /etc/default/bramble, so dpkg asks. The flag gives the default answer.
     must "the package should upgrade" dpkg -i --force-confdef bramble.deb
-    must "the service should run the new binary" expect_current_binary
+    must "the service should run the new binary" expect_binary_of bramble.deb
     expect_no_loss
     [ "$(on_board describe_member)" = "$before" ] || fail "the member should keep its id, lease and settings"
     must "an upgrade should not restrict the hosts" test ! -e /etc/systemd/system/bramble.service.d/browsers.conf

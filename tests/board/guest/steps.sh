@@ -82,6 +82,30 @@ overwrite_until_rejected() {
     done
 }
 
+# Writes values of 1 MB until one is rejected, and counts them in the file `filled`.
+fill_store() {
+    local count
+    head -c 1000000 /dev/urandom >filler
+    sync filler
+    for count in {1..1100}; do
+        bramble put "filler/$count" --command-timeout=1m <filler >/dev/null
+        echo "$count" >filled
+    done
+}
+
+compact() {
+    bramble compaction "$(bramble endpoint status -w fields | awk '$1 == "\"Revision\"" { print $3 }')"
+}
+
+back_up_to_disk() {
+    if ! mountpoint -q /mnt/usb; then
+        echo 'LABEL=disk /mnt/usb ext4 noatime,nofail 0 2' >>/etc/fstab
+        systemctl daemon-reload
+        mount --mkdir /mnt/usb
+    fi
+    bramble backup --yes /mnt/usb
+}
+
 # Takes every free block, including those reserved for root. A sync can release more, so it repeats.
 fill_card() {
     local size
@@ -163,6 +187,7 @@ describe_member() {
     cat /etc/default/bramble
 }
 
-expect_current_binary() {
-    dpkg-deb --fsys-tarfile bramble.deb | tar -xO ./usr/bin/bramble | cmp - "/proc/$(systemctl show bramble -p MainPID --value)/exe"
+# expect_binary_of PACKAGE
+expect_binary_of() {
+    dpkg-deb --fsys-tarfile "$1" | tar -xO ./usr/bin/bramble | cmp - "/proc/$(systemctl show bramble -p MainPID --value)/exe"
 }
