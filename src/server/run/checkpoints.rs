@@ -236,6 +236,7 @@ impl Checkpoints {
         }
         let now = self.shared.host.clock.now();
         debug_assert!(applied.index <= self.synced, "the checkpoint at {applied} is ahead of the WAL, at {}", self.synced);
+        debug_assert!(applied.index >= self.written.index, "the checkpoint has moved back from {} to {applied}", self.written);
         self.running = false;
         self.written = applied;
         self.written_kept = Some(self.kept);
