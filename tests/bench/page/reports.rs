@@ -63,37 +63,6 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         ],
     ),
     (
-        "slow-disk",
-        BOTH,
-        &[(
-            "Linearizable read p99 in ms, while 50 clients write and each flush takes 100 ms",
-            &["| 100 ms", "linearizable GET, p99"],
-        )],
-    ),
-    (
-        "slow-link",
-        BOTH,
-        &[
-            ("Put of 2 kB, ms", &["of 2 kB"]),
-            ("Put of 30 kB, ms", &["of 30 kB"]),
-            ("The first of them on a connection", &["of 30 kB", "first"]),
-            ("Put of 500 kB, ms", &["of 500 kB"]),
-            ("The first of them on a connection", &["of 500 kB", "first"]),
-        ],
-    ),
-    // The first p99 is the baseline's.
-    ("background", BOTH, &[("Put p99 during a defragmentation of 500 MB, ms", &["| defragmentation", "put p99", "put p99"])]),
-    (
-        "flash",
-        BOTH,
-        &[
-            ("kB per put of 1 KiB, 20 a second", &["20 a second: kB"]),
-            ("The same with `--wal-page-size=16384`", &["with --wal-page-size: kB"]),
-            ("kB per put of 1 KiB, 1000 clients", &["1000 clients: kB"]),
-            ("kB per put of 256 bytes, the first 3,000 of one client", &["new store: kB"]),
-        ],
-    ),
-    (
         "repair",
         OURS,
         &[
@@ -130,31 +99,6 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
             ("The same from a mock bucket, with a piece a minute and a round trip of 40 ms, s", &["from a bucket"]),
             ("The log's writes to an ext4 stick under an idle Kubernetes, MB a day", &["to a stick"]),
             ("GETs and listings of three members, per day", &["bucket reads"]),
-        ],
-    ),
-    (
-        "auth",
-        BOTH,
-        &[
-            ("Authenticated puts a second, 1000 clients", &["| put", "authenticated (/s)"]),
-            ("Their share of the rate without auth, %", &["share of the put"]),
-            ("Authenticated ranges a second, 1000 clients", &["| range", "authenticated (/s)"]),
-            ("Their share of the rate without auth, %", &["share of the range"]),
-        ],
-    ),
-    (
-        "gateway",
-        BOTH,
-        &[("JSON puts a second, 100 HTTP/1.1 connections", &["JSON put"]), ("JSON ranges a second", &["JSON range"])],
-    ),
-    (
-        "migrate",
-        OURS,
-        &[
-            ("50 MB from etcd's data directory, s", &["50 MB of values in etcd"]),
-            ("500 MB from etcd's data directory, s", &["500 MB of values in etcd"]),
-            ("500 MB from kine's SQLite file, s", &["500 MB of values in SQLite"]),
-            ("Peak anonymous memory meanwhile, with the key index, MB", &["500 MB of values in SQLite", "memory"]),
         ],
     ),
 ];
