@@ -48,6 +48,8 @@ pub fn run() -> Missed {
     let rounds = Vec::from_iter((0..ROUNDS).map(|_| [false, true].map(busy)));
     let [rate, heap] = [0, 1].map(|figure| [0, 1].map(|log| median(rounds.iter().map(|round| round[log][figure]).collect())));
     report.note(&format!("Updates per second and peak heap in MB, without and with the log: {rounds:.1?}"));
+    report.own_row("Update rate with only full backups, /s", rate[0], None);
+    report.own_row("Update rate with the log, /s", rate[1], None);
     report.own_row("Backup log: fewer updates on the card, %", 100.0 * (1.0 - rate[1] / rate[0]), Some(5.0));
     report.own_row("  more heap at the peak, MB", heap[1] - heap[0], Some(8.0));
     let ([off, on], megabytes, reads) = thread::scope(|scope| {

@@ -92,8 +92,9 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         "backup-log",
         OURS,
         &[
-            ("Fewer updates on a simulated SD card, %", &["fewer updates"]),
-            ("More heap at the peak, MB", &["more heap"]),
+            ("Updates a second on the throttled card, with only full backups", &["rate with only full"]),
+            ("The same with the log", &["rate with the log"]),
+            ("More heap at the peak with the log, MB", &["more heap"]),
             ("More writes to the card under an idle Kubernetes, %", &["more idle writes"]),
             ("Restore of twelve idle hours from a directory, s", &["twelve idle hours"]),
             ("The same from a mock bucket, with a piece a minute and a round trip of 40 ms, s", &["from a bucket"]),
