@@ -136,8 +136,8 @@ task_ssd() {
     create_objects on-ssd 10
     unplug pi1 ssd
     reboot_board pi1
-    fails pi1 'sudo bramble status --check' 'sudo mount /mnt/ssd'
     fails pi1 'sudo bramble disk' 'mount its disk'
+    fails pi1 'sudo bramble status --check' 'sudo mount /mnt/ssd'
     plug pi1 ssd
     follow pi1 'sudo mount /mnt/ssd'
     check_healthy
