@@ -13,7 +13,6 @@ mod tests;
 mod writer;
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, RwLock};
 
 use heed::types::Bytes as Raw;
@@ -83,8 +82,6 @@ pub struct Backend {
     current: RwLock<Option<Arc<Generation>>>,
     /// Serializes write transactions, and excludes them during defragmentation and loading.
     writer: Mutex<()>,
-    /// Whether this process has synced the parent directory for a write. The first batch does so.
-    dir_synced: AtomicBool,
     /// Whether this process maintains the copy of the file's head, once the file is installed.
     keeps_head: bool,
 }

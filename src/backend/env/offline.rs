@@ -46,7 +46,6 @@ impl Backend {
             options: Options { map_bytes: MAP_UNIT, no_fsync: false },
             current: RwLock::new(Some(Arc::new(Generation { lmdb, ledger }))),
             writer: Mutex::new(()),
-            dir_synced: true.into(),
             keeps_head: false,
         }))
     }

@@ -4,7 +4,6 @@ use std::fs;
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, RwLock};
 
 use heed::{CommitOrAbort, Env, EnvFlags, EnvOpenOptions, WithoutTls};
@@ -51,7 +50,6 @@ impl Backend {
             options,
             current: RwLock::new(Some(Arc::new(generation))),
             writer: Mutex::new(()),
-            dir_synced: AtomicBool::new(options.no_fsync),
             keeps_head: !options.no_fsync,
         };
         // A process that died during a read leaves its slot in an on-disk lock file, where it would

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, RwLock};
 
 use super::files::{lock_path, remove_if_exists, sync_parent, unique_sibling};
@@ -29,7 +28,6 @@ impl Backend {
             options,
             current: RwLock::new(Some(Arc::new(Generation { lmdb, ledger }))),
             writer: Mutex::new(()),
-            dir_synced: AtomicBool::new(true),
             keeps_head: !options.no_fsync,
         })
     }

@@ -1,11 +1,9 @@
 //! Write transactions on the checkpoint.
 
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use heed::{MdbError, PutFlags, RwTxn};
 
-use super::files::sync_parent;
 use super::{Backend, Tree, WriteError};
 use crate::backend::digest::{APPLIED_KEY, Digest, SEAL_KEY, Seal, applied_index};
 use crate::backend::ledger::WriteGuard;
@@ -28,12 +26,6 @@ impl Backend {
         }
         if written? {
             self.save_head().map_err(WriteError::Fault)?;
-        }
-        // The caller releases WAL segments once this returns, so the file's directory entry must be
-        // durable too. A killed process may have left it unsynced, so each process syncs it once.
-        if !self.dir_synced.load(Ordering::Relaxed) {
-            sync_parent(&self.path).map_err(WriteError::Fault)?;
-            self.dir_synced.store(true, Ordering::Relaxed);
         }
         Ok(())
     }

@@ -133,9 +133,10 @@ fn wal_is_released_after_checkpoint_sync() {
     let gone = start + steps[start..].iter().position(is_gone).unwrap();
     let before = &steps[start..gone];
     let db = recorded.snap().join("db");
-    let snap = recorded.snap();
-    assert!(before.contains(&Step::Sync(db)), "after {written} MiB without a checkpoint on disk: {before:?}");
-    assert!(before.contains(&Step::Sync(snap)), "after {written} MiB, and the checkpoint's name is not on disk: {before:?}");
+    assert!(before.contains(&Step::Sync(db.clone())), "after {written} MiB without a checkpoint on disk: {before:?}");
+    let named = steps[..gone].iter().rposition(|step| matches!(step, Step::Rename(_, to) if *to == db)).unwrap();
+    let since = &steps[named..gone];
+    assert!(since.contains(&Step::Sync(recorded.snap())), "the checkpoint's name is not on disk: {since:?}");
 }
 
 /// A killed process may have left its checkpoint in the page cache only.
