@@ -53,7 +53,7 @@ impl World {
         let padding = self.rng.below(200);
         let mut refused = false;
         self.with(id, |member, _| {
-            refused = member.write(write, padding, caller).is_err();
+            refused = !member.write(write, padding, caller)?;
             Ok(())
         })?;
         if refused {

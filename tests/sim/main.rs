@@ -10,7 +10,7 @@
 //! | `world.rs` | The event queue and the network |
 //! | `member.rs`, `storage.rs`, `state_machine.rs` | One member, its disk and its replicated state |
 //! | `clients.rs`, `faults.rs` | The workload and the injected faults |
-//! | `checker.rs` | The safety properties |
+//! | `checker.rs`, `rules.rs` | The cluster's safety properties, and the rules of each member |
 //! | `coverage.rs` | Counts of the situations reached |
 
 mod checker;
@@ -21,6 +21,7 @@ mod log_capture;
 mod log_model;
 mod member;
 mod random;
+mod rules;
 mod servers;
 mod state_machine;
 mod storage;

@@ -13,6 +13,7 @@ use bramble::wal::Wal;
 use super::checker::{CheckResult, Checker};
 use super::coverage::Coverage;
 use super::log_model::LogModel;
+use super::rules::Rules;
 use super::state_machine::{Checkpoint, StateMachine, Write, decode_conf, encode_conf};
 use super::storage::{Recovered, Storage, WriteError};
 
@@ -26,6 +27,14 @@ const CHECKPOINT_EVERY: u64 = 20;
 pub struct Packet {
     pub message: Message,
     pub image: Option<Arc<Checkpoint>>,
+    /// The latest operation that had started when the world sent the packet.
+    pub last_operation: u64,
+}
+
+impl From<Message> for Packet {
+    fn from(message: Message) -> Packet {
+        Packet { message, image: None, last_operation: 0 }
+    }
 }
 
 /// A client operation that awaits its response.
@@ -62,6 +71,13 @@ struct Persist {
     send_then: Vec<Message>,
 }
 
+impl Persist {
+    /// Whether it holds more than messages.
+    fn writes(&self) -> bool {
+        self.install.is_some() || self.unsynced != Unsynced::default()
+    }
+}
+
 /// A running member.
 pub struct Member {
     id: u64,
@@ -84,6 +100,7 @@ pub struct Member {
     reads: BTreeMap<u64, Caller>,
     confirmed: Vec<(Index, Caller)>,
     was_leader: bool,
+    rules: Rules,
 }
 
 impl Member {
@@ -107,10 +124,11 @@ impl Member {
             max_inflight_bytes: 2048,
             max_uncommitted_bytes: 4096,
         };
-        let restored = Restored { hard_state, conf: checkpoint.conf.clone(), base: checkpoint.applied, entries };
+        let restored = Restored { hard_state, conf: checkpoint.conf.clone(), base: checkpoint.applied, entries: entries.clone() };
         let core = Core::new(config, restored).map_err(|fault| format!("member {id} does not start: {fault}"))?;
         Ok(Member {
             id,
+            rules: Rules::new(&core, &entries),
             core,
             wal,
             machine: checkpoint.machine.clone(),
@@ -132,18 +150,26 @@ impl Member {
 
     pub fn receive(&mut self, packet: Packet, observers: &mut Observers) -> CheckResult {
         observers.coverage.message(&packet.message, &self.core);
+        self.rules.received(&packet.message, packet.last_operation);
         self.received = packet.image;
         self.step(Event::Recv(packet.message))
     }
 
     pub fn step(&mut self, event: Event) -> CheckResult {
-        self.core.step(event).map_err(|fault| format!("member {} stopped: {fault}", self.id))
+        self.rules.record(&event, &self.core, self.persists.iter().any(Persist::writes));
+        self.core.step(event).map_err(|fault| format!("member {} stopped: {fault}", self.id))?;
+        self.rules.check_timeouts(&self.core)
     }
 
-    pub fn write(&mut self, write: Write, padding: u64, caller: Caller) -> Result<(), ProposeError> {
-        let id = self.core.propose(EntryKind::Normal, write.encode(padding))?;
-        self.proposed.insert(id.index.0, (id.term.0, caller));
-        Ok(())
+    /// Proposes a write, and returns whether the core accepted it.
+    pub fn write(&mut self, write: Write, padding: u64, caller: Caller) -> Result<bool, String> {
+        match self.core.propose(EntryKind::Normal, write.encode(padding)) {
+            Ok(id) => {
+                self.proposed.insert(id.index.0, (id.term.0, caller));
+                Ok(true)
+            }
+            Err(refusal) => self.rules.check_refusal(&self.core, refusal).map(|()| false),
+        }
     }
 
     pub fn read(&mut self, caller: Caller) -> CheckResult {
@@ -169,6 +195,7 @@ impl Member {
     }
 
     fn carry_out(&mut self, effects: Effects, output: &mut Output, observers: &mut Observers) -> CheckResult {
+        self.rules.check_effects(&self.core, &effects, &self.log)?;
         let Effects { send_now, install, persist, seq, send_then, commit, reads, lost_reads, snapshots, leadership, removed } =
             effects;
         let install = install.map(|snapshot| self.install(snapshot, observers)).transpose()?;
@@ -186,17 +213,19 @@ impl Member {
             observers.coverage.hit("a leader steps down");
         }
         self.was_leader = self.core.is_leader();
-        output.packets.extend(send_now.into_iter().map(|message| Packet { message, image: None }));
+        output.packets.extend(send_now.into_iter().map(Packet::from));
         let has_work = install.is_some() || unsynced != Unsynced::default() || !send_then.is_empty();
         if has_work {
             self.persists.push_back(Persist { seq, install, unsynced, send_then });
         }
-        for entry in commit {
-            self.apply(&entry, output, observers)?;
-        }
+        // The reads were confirmed under the configuration that precedes these entries.
         for read in reads {
             let caller = self.reads.remove(&read.id).ok_or_else(|| format!("member {}: unknown read {}", self.id, read.id))?;
+            self.rules.check_read(&self.core, caller.operation)?;
             self.confirmed.push((read.index, caller));
+        }
+        for entry in commit {
+            self.apply(&entry, output, observers)?;
         }
         for id in lost_reads {
             observers.coverage.hit("reads are lost");
@@ -264,14 +293,13 @@ impl Member {
         let image = Arc::new(self.checkpoint.clone());
         let body = Body::Snapshot { last: image.applied, conf: image.conf.clone() };
         let message = Message { from: MemberId(self.id), to, term: self.core.term(), body };
-        output.packets.push(Packet { message, image: Some(image) });
+        output.packets.push(Packet { image: Some(image), ..message.into() });
         self.step(Event::SnapshotDone(to))
     }
 
     /// Whether the oldest queued persist holds only messages, and so needs no disk write.
     pub fn next_needs_no_write(&self) -> bool {
-        let free = |persist: &Persist| persist.install.is_none() && persist.unsynced == Unsynced::default();
-        self.persists.front().is_some_and(free)
+        self.persists.front().is_some_and(|persist| !persist.writes())
     }
 
     pub fn wants_disk(&self) -> bool {
@@ -300,8 +328,9 @@ impl Member {
         let before = durable.append(unsynced);
         let result = observers.checker.logged(self.id, before, &unsynced.entries);
         durable.hard_state.commit = durable.hard_state.commit.min(durable.last().index);
+        self.rules.persisted(durable);
         let Some(Persist { seq, send_then, .. }) = self.persists.pop_front() else { return Ok(Ok(())) };
-        output.packets.extend(send_then.into_iter().map(|message| Packet { message, image: None }));
+        output.packets.extend(send_then.into_iter().map(Packet::from));
         Ok(result.and_then(|()| self.step(Event::Persisted(seq))))
     }
 

@@ -253,7 +253,8 @@ impl World {
         }
     }
 
-    fn send(&mut self, packet: Packet) {
+    fn send(&mut self, mut packet: Packet) {
+        packet.last_operation = self.next_operation - 1;
         if self.rng.permille(self.plan.loss) {
             return self.observers.coverage.hit("a message is lost");
         }
