@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use super::clients::Operation;
 use super::history::Value;
 use super::machine::FASTEST;
-use super::world::SECOND;
+use super::timing::Timing;
+use super::world::{SECOND, World};
 use crate::checker::CheckResult;
 
 #[derive(Default)]
@@ -64,4 +66,24 @@ impl Leases {
     pub fn known(&self) -> Vec<i64> {
         self.0.iter().filter(|(_, lease)| lease.until > 0 && !lease.revoked && lease.ended.is_none()).map(|(id, _)| *id).collect()
     }
+}
+
+/// A leader with a full disk applies nothing ahead of its WAL, so the follower acknowledges the grant first. The run fails if
+/// the leader then reports the lease as not found.
+#[test]
+fn leader_that_has_not_applied_a_grant_does_not_deny_the_lease() {
+    let mut world = World::calm(1, 3, &[Timing::Default]);
+    let leader = world.leader();
+    let followers = world.followers();
+    world.machine(leader).disk.set_refuses_writes(true);
+    // The leader must notice its full disk before the grant is committed.
+    for follower in &followers {
+        world.machine(*follower).slow = 5;
+    }
+    world.call(followers[0], Operation::Grant { id: 7, ttl: 60 });
+    assert_eq!(world.facts.leases.known(), [7]);
+    assert_eq!(world.leaders(), [leader]);
+    assert_eq!(world.machines[&leader].running.as_ref().unwrap().server.handle().leases(), [0_i64; 0]);
+    world.call(followers[0], Operation::TimeToLive { id: 7 });
+    assert_eq!(world.facts.leases.known(), [7]);
 }
