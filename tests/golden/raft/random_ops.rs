@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use bramble::host::sim::SimRandom;
-use bramble::raft::{ConfState, Entry, EntryKind, Event, Index, MemberId, Term};
+use bramble::raft::{Body, ConfState, Entry, EntryKind, Event, Index, MemberId, Term};
 
 use super::cluster::{Cluster, Disk, ELECTION_TICKS, parse_conf, show_conf};
 
@@ -36,6 +36,8 @@ struct Simulation {
     /// The first entry applied at each index, on any member.
     history: BTreeMap<Index, Entry>,
     leaders: BTreeMap<Term, u64>,
+    /// The candidate for which each member has voted in each term.
+    votes: BTreeMap<(MemberId, Term), MemberId>,
     /// The highest index applied on any member when each read started.
     reads: Vec<Index>,
     proposals: u64,
@@ -56,7 +58,8 @@ impl Simulation {
         let random = SimRandom::new(seed);
         let history = BTreeMap::new();
         let leaders = BTreeMap::new();
-        let mut simulation = Simulation { seed, random, cluster, history, leaders, reads: Vec::new(), proposals: 0 };
+        let votes = BTreeMap::new();
+        let mut simulation = Simulation { seed, random, cluster, history, leaders, votes, reads: Vec::new(), proposals: 0 };
         let voters = 1 + simulation.random.below(MEMBERS);
         let conf = ConfState { voters: (1..=voters).map(MemberId).collect(), learners: Vec::new() };
         for id in 1..=MEMBERS {
@@ -147,6 +150,7 @@ impl Simulation {
     }
 
     fn deliver(&mut self) {
+        self.check_votes();
         let waiting = self.cluster.network.len() as u64;
         if waiting == 0 {
             return;
@@ -220,6 +224,19 @@ impl Simulation {
         assert_eq!(parse_conf(&data), conf);
         let _refused = core.propose(EntryKind::ConfChange, data.into());
         self.cluster.settle(id);
+    }
+
+    /// Checks that no member has voted for two candidates in one term (paper §5.2).
+    fn check_votes(&mut self) {
+        for message in &self.cluster.network {
+            let candidate = match message.body {
+                Body::Vote { .. } => message.from,
+                Body::VoteResponse { granted: true, .. } => message.to,
+                _ => continue,
+            };
+            let first = *self.votes.entry((message.from, message.term)).or_insert(candidate);
+            assert_eq!(first, candidate, "member {} votes twice in term {}", message.from, message.term);
+        }
     }
 
     /// Checks Election Safety and State Machine Safety (paper figure 3), and that no read index is
