@@ -70,8 +70,8 @@ fn failed_sync_is_fatal() {
         let handle = server.handle();
         let mut acknowledged = 0;
         rig.disk.fail_syncs_after(syncs);
-        while let Ok(revision) = put(&handle, "a", &"x".repeat(500)) {
-            acknowledged = revision;
+        while put(&handle, "a", &format!("{:0500}", acknowledged + 1)).is_ok() {
+            acknowledged += 1;
         }
         assert_eq!(put(&handle, "a", "after"), Err(Error::Stopped));
         assert_eq!(delete(&handle, "a"), Err(Error::Stopped));
@@ -80,7 +80,9 @@ fn failed_sync_is_fatal() {
         assert!(fault.contains("sync"), "{fault}");
         rig.disk.power_cut();
         let server = rig.start().unwrap();
-        assert!(server.handle().revision() >= acknowledged, "{} < {acknowledged}", server.handle().revision());
+        // The revision would prove nothing, because a power cut skips revisions.
+        let stored: u64 = get(&server.handle(), "a").map_or(0, |value| value.parse().unwrap());
+        assert!(stored >= acknowledged, "put {acknowledged} was acknowledged, and put {stored} is stored");
         stop(server);
     }
 }
