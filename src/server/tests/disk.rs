@@ -294,6 +294,7 @@ fn leader_loss_is_signalled_only_while_leaderless() {
     assert!(early.is_closed() && !loss.waiter().is_closed());
 }
 
+/// A released segment keeps its name until the next release, so the first one shows when the second checkpoint releases.
 #[test]
 fn wal_is_retained_until_the_checkpoint_is_written() {
     let mut rig = Rig::new(9, &[]);
@@ -302,7 +303,12 @@ fn wal_is_retained_until_the_checkpoint_is_written() {
     let handle = server.handle();
     let fill_segments = || (0..40).for_each(|_| _ = put(&handle, "k", &"v".repeat(900)).unwrap());
     let has_first = || rig.disk.list(&rig.wal_dir()).unwrap().iter().any(|name| name == "0000000000000001.wal");
+    // These are more segments than the WAL retains after that.
+    (0..3).for_each(|_| fill_segments());
+    rig.wait_for(handle.defragment()).unwrap();
     fill_segments();
+    // A requested checkpoint waits for as long as the previous one took.
+    rig.clock.advance(Duration::from_secs(1));
     let mut checkpoint = Box::pin(handle.defragment());
     // LMDB allows one writer, so the checkpoint starts and then waits for this transaction.
     let held = server.shared().state.store.backend().write(|_| {
