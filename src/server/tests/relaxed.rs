@@ -221,6 +221,24 @@ fn clean_shutdown_loses_and_skips_nothing() {
     stop(server);
 }
 
+/// A checkpoint that is ahead of the WAL would hold a write that a power cut takes from the log.
+#[test]
+fn shutdown_writes_a_checkpoint_only_if_the_wal_is_synced() {
+    for does_sync_fail in [false, true] {
+        let rig = relaxed(5);
+        let server = rig.start().unwrap();
+        put(&server.handle(), "r/a", "1").unwrap();
+        let before = std::fs::read(rig.db()).unwrap();
+        if does_sync_fail {
+            rig.disk.fail_syncs_after(0);
+        }
+        server.stop();
+        assert!(server.wait().is_ok() || does_sync_fail);
+        let is_unchanged = std::fs::read(rig.db()).unwrap() == before;
+        assert_eq!(is_unchanged, does_sync_fail);
+    }
+}
+
 #[test]
 fn disabling_after_a_kill_skips_once() {
     let rig = relaxed(3);
