@@ -45,13 +45,6 @@ pub enum Target {
     Sim,
 }
 
-impl Test {
-    /// The test's function name, without the module path.
-    pub fn function(&self) -> &str {
-        self.name.rsplit("::").next().unwrap_or_default()
-    }
-}
-
 impl Guard {
     /// Whether the guard's title, location, file or a test name contains `text`.
     pub fn matches(&self, text: &str) -> bool {

@@ -8,16 +8,21 @@ use tidy::{guards, root};
 /// Lower bound on the number of guards, to detect entries that are silently not loaded.
 const MIN_GUARDS: usize = 120;
 
-/// Adds the names of all `#[test]` functions under `dir` to `names`.
-fn test_names(dir: &Path, names: &mut BTreeSet<String>) {
+/// Adds the paths of all `#[test]` functions under `dir` to `names`. `prefix` is the path of that directory's module.
+fn test_names(dir: &Path, prefix: &str, names: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
+        let module = match path.file_stem().unwrap().to_str().unwrap() {
+            "main" | "mod" => prefix.to_owned(),
+            stem => format!("{prefix}{stem}::"),
+        };
         if path.is_dir() {
-            test_names(&path, names);
+            test_names(&path, &module, names);
         } else if path.extension().is_some_and(|kind| kind == "rs") {
             let text = std::fs::read_to_string(&path).unwrap();
+            let module = if text.contains("\nmod tests {") { module + "tests::" } else { module };
             let attributes = text.split("#[test]").skip(1);
-            let name = |rest: &str| Some(rest.split_once("fn ")?.1.split_once('(')?.0.to_owned());
+            let name = |rest: &str| Some(format!("{module}{}", rest.split_once("fn ")?.1.split_once('(')?.0));
             names.extend(attributes.filter_map(name));
         }
     }
@@ -26,8 +31,9 @@ fn test_names(dir: &Path, names: &mut BTreeSet<String>) {
 #[test]
 fn guards_match_the_source() {
     let mut names = BTreeSet::new();
-    test_names(&root().join("src"), &mut names);
-    test_names(&root().join("tests"), &mut names);
+    for dir in ["src", "tests", "tests/sim"] {
+        test_names(&root().join(dir), "", &mut names);
+    }
     let mut problems = Vec::new();
     let mut titles = BTreeSet::new();
     for guard in guards::all() {
@@ -37,7 +43,7 @@ fn guards_match_the_source() {
         if !titles.insert(guard.title.clone()) {
             problems.push(format!("{}: duplicate guard title", guard.location));
         }
-        for test in guard.tests.iter().filter(|test| !names.contains(test.function())) {
+        for test in guard.tests.iter().filter(|test| !names.contains(&test.name)) {
             problems.push(format!("{}: there is no test {}", guard.location, test.name));
         }
     }
