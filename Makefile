@@ -302,8 +302,7 @@ arm64: toolchain
 	cross/check.sh $(ARM64)
 
 arm32: toolchain
-	cross/build.sh $(ARMV7_TARGET)
-	cross/build.sh $(ARMV6_TARGET)
+	for target in $(ARMV7_TARGET) $(ARMV6_TARGET); do cross/build.sh $$target && cross/check.sh $(TARGET_DIR)/$$target/release/bramble || exit; done
 
 oracle: toolchain-go
 	nice tests/oracle/build.sh etcd etcdctl34
