@@ -11,6 +11,8 @@ ARM64 = $(TARGET_DIR)/$(ARM64_TARGET)/release/bramble
 ARMV7_TARGET = armv7-unknown-linux-musleabihf
 ARMV6_TARGET = arm-unknown-linux-musleabihf
 TEST = $(CARGO) test --locked
+# Makes the targets on its standard input, two at a time.
+MAKE_IN_PAIRS = xargs -n 1 -P 2 $(MAKE) --no-print-directory
 
 .PHONY: all help run check check-api unit test test-system soak bench performance fuzz bless cross dist test-dist screenshots clean
 .PHONY: release static arm64 arm32 oracle oracle-kube released toolchain toolchain-go
@@ -78,7 +80,7 @@ unit: toolchain ## Run the unit tests, which need no Go; FILTER=wal:: selects so
 # etcd is built on the core that rustc leaves idle.
 .PHONY: test-binaries black-box doc-tests
 test: tidy toolchain-go ## Run all tests that need only Rust, a C compiler and Go
-	@echo oracle test-binaries | xargs -n 1 -P 2 $(MAKE) --no-print-directory
+	+@echo oracle test-binaries | $(MAKE_IN_PAIRS)
 	@$(MAKE) --no-print-directory --keep-going unit black-box doc-tests
 test-binaries: toolchain
 	$(UNIT_TEST) --no-run
@@ -260,16 +262,26 @@ push-image: ## Push the images in target/dist as one multi-architecture image: R
 test-install: ## Test install.sh against a server on loopback; needs dpkg, python3, curl and wget
 	tests/install/run.sh
 
-# With CI set, a check that lacks a prerequisite fails. AT keeps the binaries of `make dist` from being rebuilt without their commit.
-.PHONY: release-check
+# With CI set, a check that lacks a prerequisite fails. The optimiser, most guards and an emulated board each use one core, so two
+# targets run at a time.
+.PHONY: release-check release-check-source release-check-boards release-check-host
 release-check: export CI = true
 release-check: ## Build a release, and run the checks that are too long for CI; needs root
 	@test "$$(id -u)" = 0 || { echo "make release-check needs root, for the emulated board and the lab"; exit 1; }
 	@test $(words $(filter $(BOARDS),aarch64 armv7 armv6 $(shell uname -m))) = 4 || { echo "BOARDS must include the ARM boards and this machine"; exit 1; }
-	$(MAKE) test-install dist dist-test
-	$(BOARD_SUITE) bookworm-small power-cut restore armv6
-	$(MAKE) test-upgrade test-lab AT=$(STATIC) LAST_RELEASE=$(lastword $(filter-out $(LAST_RELEASE),$(RELEASED)))
+	$(MAKE) test-install
+	+@echo dist release-check-source | $(MAKE_IN_PAIRS)
+	+@echo release-check-boards release-check-host | $(MAKE_IN_PAIRS)
+
+EARLIER_RELEASE = $(lastword $(filter-out $(LAST_RELEASE),$(RELEASED)))
+release-check-source:
+	$(MAKE) last-package test-upgrade LAST_RELEASE=$(EARLIER_RELEASE)
 	$(MAKE) soak-clients soak-guards
+release-check-boards:
+	$(BOARD_SUITE) bookworm-small power-cut restore armv6
+# AT keeps the binary of `make dist` from being rebuilt without its commit.
+release-check-host: dist-test
+	$(MAKE) test-lab AT=$(STATIC) LAST_RELEASE=$(EARLIER_RELEASE)
 
 test-dist: dist-test package-test recovery-test ## Test the output of `make dist` under qemu and, as root, under systemd
 
