@@ -30,14 +30,14 @@ pub fn headline(measured: &Measured) -> Option<String> {
     let process = |figure| move |store| measured.one_member(PROCESS, store, figure);
     let wear = |figure| move |store| measured.wear(&wear::real(store), wear::NOATIME, figure);
     let rows = [
+        row("Puts a second from 1000 clients of etcd's `benchmark`", &BOTH, |store| {
+            measured.one_member.median("put-1000", Generator::Benchmark, store, "per_second")
+        }),
         row("Kubernetes updates a second on a simulated SD card", &BOTH, |store| {
             measured.card(&Scenario::OneMember.name(Profile::Throttled), store, "update_rate")
         }),
         row("The same on a fast disk, with etcd's faster `--listen-client-http-urls`", &BOTH, |store| {
             measured.kubernetes(if store == Store::Etcd { Store::EtcdGrpcOnly } else { store }, "update_rate")
-        }),
-        row("Puts a second from 1000 clients of etcd's `benchmark`", &BOTH, |store| {
-            measured.one_member.median("put-1000", Generator::Benchmark, store, "per_second")
         }),
         row("Device writes under an idle Kubernetes control plane, GB a day", &BOTH, wear("gb_per_day")),
         row("Device flushes a minute meanwhile", &BOTH, wear("flushes_per_minute")),
@@ -105,9 +105,9 @@ pub fn card(measured: &Measured) -> Option<String> {
 pub fn one_member(measured: &Measured) -> Option<String> {
     use Generator::{Benchmark, Light};
     let rows = [
+        ("Puts a second, 1000 clients of etcd's `benchmark`", "put-1000", Benchmark, "per_second"),
+        ("The same with our own load generator, which leaves the server more CPU", "put-1000", Light, "per_second"),
         ("Puts a second, 1 client", "put-1", Light, "per_second"),
-        ("Puts a second, 1000 clients", "put-1000", Light, "per_second"),
-        ("The same with etcd's `benchmark`, which uses most of the CPU", "put-1000", Benchmark, "per_second"),
         ("Linearizable reads a second, 1 client", "range-1", Light, "per_second"),
         ("Linearizable reads a second, 1000 clients", "range-1000", Light, "per_second"),
         ("Server CPU per put, 1000 clients, µs", "put-1000", Light, "cpu_us"),
