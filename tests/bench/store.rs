@@ -33,9 +33,6 @@ impl From<Side> for Store {
 }
 
 impl Store {
-    /// The stores that a Kubernetes user chooses between.
-    pub const FOR_KUBERNETES: [Store; 4] = [Store::Bramble, Store::Etcd, Store::Kine, Store::KineFull];
-
     /// The store's name in tables and charts.
     pub fn name(self) -> &'static str {
         match self {

@@ -8,26 +8,27 @@ use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use super::Measured;
+use crate::kubernetes::STORES;
 use crate::store::Store;
 use crate::table::show;
 use crate::wear;
 
 // Lengths in pixels.
-const SIZE: (u32, u32) = (880, 330);
+const SIZE: (u32, u32) = (880, 384);
 const MARGIN: i32 = 14;
 const FIRST_BAR: i32 = 54;
 const BAR_PITCH: i32 = 27;
 const BAR_HEIGHT: i32 = 20;
-const BAR_START: i32 = 116;
-const LONGEST_BAR: f64 = 245.0;
+const BAR_START: i32 = 166;
+const LONGEST_BAR: f64 = 205.0;
 
 const BRAMBLE_COLOUR: RGBColor = RGBColor(0x0b, 0x7a, 0x4b);
 const OTHER_COLOUR: RGBColor = RGBColor(0x9c, 0xa3, 0xaf);
 
 /// Writes the chart. It omits the bars that were not measured.
 pub fn draw(path: &Path, measured: &Measured) -> Result<(), Box<dyn Error>> {
-    let kubernetes = |figure| Store::FOR_KUBERNETES.map(|store| measured.kubernetes(store, figure));
-    let pages = Store::FOR_KUBERNETES.map(|store| measured.wear(&wear::defaults(store), wear::NOATIME, "page_gb_per_day"));
+    let kubernetes = |figure| STORES.map(|store| measured.kubernetes(store, figure));
+    let pages = STORES.map(|store| measured.wear(&wear::defaults(store), wear::NOATIME, "page_gb_per_day"));
     let panels = [
         ("Updates a second (more is better)", kubernetes("update_rate")),
         ("Objects listed a second (more is better)", kubernetes("list_rate")),
@@ -46,7 +47,7 @@ fn draw_panel(area: &DrawingArea<SVGBackend<'_>, Shift>, title: &str, figures: &
     let style = |size: u32| TextStyle::from(("sans-serif", size)).pos(Pos::new(HPos::Left, VPos::Center));
     area.draw_text(title, &style(19), (MARGIN, FIRST_BAR / 2 - 4))?;
     let largest = figures.iter().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
-    for ((store, figure), y) in Store::FOR_KUBERNETES.into_iter().zip(figures).zip((0..).map(|n| FIRST_BAR + n * BAR_PITCH)) {
+    for ((store, figure), y) in STORES.into_iter().zip(figures).zip((0..).map(|n| FIRST_BAR + n * BAR_PITCH)) {
         let Some(figure) = *figure else { continue };
         let end = BAR_START + (figure / largest * LONGEST_BAR).ceil() as i32;
         let colour = if store == Store::Bramble { BRAMBLE_COLOUR } else { OTHER_COLOUR };
