@@ -24,6 +24,7 @@ const RELEASE_0_1: &str = "31b32ef";
 const RELEASE_0_2: &str = "f171c9a";
 const RELEASE_0_3: &str = "3f2e32f";
 const RELEASE_0_4: &str = "b71f30b1";
+const RELEASE_0_5: &str = "9bfe48e7";
 
 /// With so short a log, a restarted member needs a Raft snapshot.
 const SHORT_LOG: &str = "--snapshot-catchup-entries=10";
@@ -120,9 +121,15 @@ fn members_upgrade_one_at_a_time_from_3f2e32f() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn members_upgrade_one_at_a_time_from_b71f30b1() {
     upgrade_one_at_a_time(RELEASE_0_4);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn members_upgrade_one_at_a_time_from_9bfe48e7() {
+    upgrade_one_at_a_time(RELEASE_0_5);
 }
 
 /// Only upgraded members fail over early, and only they may send a forwarded proposal again.

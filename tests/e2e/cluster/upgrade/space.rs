@@ -1,6 +1,6 @@
 //! A full store, or a bad card, in a cluster that still has a member of an earlier release.
 
-use super::{RELEASE_0_3, RELEASE_0_4, released};
+use super::{RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, released};
 use crate::e2e::cluster::faults::InjectedFault::{DiskFull, DiskStall, KillAllDuringStall, TransferLeadership};
 use crate::e2e::cluster::faults::Role::{Follower, Leader};
 use crate::e2e::cluster::{DISK_BYTES, check_faults_on};
@@ -44,22 +44,38 @@ fn full_store_recovers_without_new_entries_beside_3f2e32f() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn full_store_admits_cleanup_beside_b71f30b1() {
     assert_full_store_recovers(RELEASE_0_4, true);
 }
 
 #[test]
 #[ignore = "builds the released binary: make test-upgrade"]
-fn linearizable_under_disk_faults_beside_b71f30b1() {
+fn full_store_admits_cleanup_beside_9bfe48e7() {
+    assert_full_store_recovers(RELEASE_0_5, true);
+}
+
+fn assert_linearizable_under_disk_faults(commit: &str) {
     let addresses = [(); 3].map(|()| Address { disk: Some(DISK_BYTES), ..Address::free() });
     let mut cluster = Cluster::at(&addresses, under_test(), &[]);
     cluster.terminate(0);
-    cluster.set_binary(0, released(RELEASE_0_4));
+    cluster.set_binary(0, released(commit));
     cluster.spawn(0);
     cluster.wait_ready();
     cluster.move_leader(0);
     let faults =
         [DiskStall(Follower), DiskFull(Follower), TransferLeadership, KillAllDuringStall(Leader), KillAllDuringStall(Follower)];
-    check_faults_on("mixed-cards", cluster, &faults);
+    check_faults_on(&format!("mixed-cards-{commit}"), cluster, &faults);
+}
+
+#[test]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
+fn linearizable_under_disk_faults_beside_b71f30b1() {
+    assert_linearizable_under_disk_faults(RELEASE_0_4);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn linearizable_under_disk_faults_beside_9bfe48e7() {
+    assert_linearizable_under_disk_faults(RELEASE_0_5);
 }
