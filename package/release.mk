@@ -1,0 +1,68 @@
+# The optimised binaries, the release, and its checks. CONTRIBUTING.md has the steps of a release.
+
+RELEASE = $(TARGET_DIR)/release/bramble
+# The static build for this machine, as packages install it.
+STATIC_TARGET = $(shell uname -m)-unknown-linux-musl
+STATIC = $(TARGET_DIR)/$(STATIC_TARGET)/release/bramble
+ARM64_TARGET = aarch64-unknown-linux-musl
+ARM64 = $(TARGET_DIR)/$(ARM64_TARGET)/release/bramble
+ARMV7_TARGET = armv7-unknown-linux-musleabihf
+ARMV6_TARGET = arm-unknown-linux-musleabihf
+
+release: toolchain
+	$(CARGO) build --release --locked
+
+static: toolchain
+	cross/build.sh $(STATIC_TARGET)
+	cross/check.sh $(STATIC)
+
+arm64: toolchain
+	cross/build.sh $(ARM64_TARGET)
+	cross/check.sh $(ARM64)
+
+arm32: toolchain
+	for target in $(ARMV7_TARGET) $(ARMV6_TARGET); do cross/build.sh $$target && cross/check.sh $(TARGET_DIR)/$$target/release/bramble || exit; done
+
+cross: TARGET = aarch64-unknown-linux-musl
+cross: toolchain ## Build a static binary: TARGET=aarch64-unknown-linux-musl
+	cross/build.sh $(TARGET)
+
+BOARDS ?= x86_64 aarch64 armv7 armv6
+dist: toolchain ## Build a release in target/dist: BOARDS="aarch64 ...", AT=a prebuilt binary, RELEASE_URL=for install.sh
+	package/dist.sh $(BOARDS)
+
+push-image: ## Push the images in target/dist as one multi-architecture image: REPOSITORY=HOST/PATH; needs Podman
+	package/push-image.sh $(REPOSITORY)
+
+test-install: ## Test install.sh against a server on loopback; needs dpkg, python3, curl and wget
+	tests/install/run.sh
+
+# With CI set, a check that lacks a prerequisite fails. The optimiser, most guards and an emulated board each use one core, so two
+# targets run at a time.
+release-check: export CI = true
+release-check: ## Build a release, and run the checks that are too long for CI; needs root
+	@test "$$(id -u)" = 0 || { echo "make release-check needs root, for the emulated board and the lab"; exit 1; }
+	@test $(words $(filter $(BOARDS),aarch64 armv7 armv6 $(shell uname -m))) = 4 || { echo "BOARDS must include the ARM boards and this machine"; exit 1; }
+	$(MAKE) test-install
+	+@echo dist release-check-source | $(MAKE_IN_PAIRS)
+	+@echo release-check-boards release-check-host | $(MAKE_IN_PAIRS)
+
+EARLIER_RELEASE = $(lastword $(filter-out $(LAST_RELEASE),$(RELEASED)))
+release-check-source:
+	$(MAKE) last-package test-upgrade LAST_RELEASE=$(EARLIER_RELEASE)
+	$(MAKE) soak-clients soak-guards
+release-check-boards:
+	$(BOARD_SUITE) bookworm-small power-cut restore armv6
+# AT keeps the binary of `make dist` from being rebuilt without its commit.
+release-check-host: dist-test
+	$(MAKE) test-lab AT=$(STATIC) LAST_RELEASE=$(EARLIER_RELEASE)
+
+test-dist: dist-test package-test recovery-test ## Test the output of `make dist` under qemu and, as root, under systemd
+
+dist-test: toolchain oracle
+	ARM64_BIN=$(ARM64) BOARDS="$$(cross/emulate.sh release $(BOARDS))" $(TEST) --test tests -- --nocapture e2e::boards:: \
+		$(if $(filter aarch64,$(BOARDS)),,--skip erratum::)
+package-test: oracle
+	package/try.sh $(TARGET_DIR)/dist/bramble_*_$$(dpkg --print-architecture).deb
+recovery-test: $(if $(KUBE_BIN),,oracle-kube)
+	package/try-recovery.sh $(TARGET_DIR)/dist/bramble_*_$$(dpkg --print-architecture).deb

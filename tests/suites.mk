@@ -1,0 +1,180 @@
+# The checks and suites beyond `make check test`. docs/internals/testing.md describes them.
+
+check-api: toolchain ## Compare the crate's public API with its pinned list; BLESS=1 rewrites the list
+	@test -n "$(IS_RUST_VERSION)" || { echo "rustdoc's JSON differs between Rust releases, and the list is that of $(RUST_VERSION). Run:"; \
+		echo "rustup toolchain install $(RUST_VERSION).0 && RUSTUP_TOOLCHAIN=$(RUST_VERSION).0 make check-api"; exit 1; }
+	BLESS=$(BLESS) tests/compat/public_api/check.sh
+
+check-cross: toolchain ## Type-check ARMv6; `make test-system` builds the other boards
+	cross/build.sh $(ARMV6_TARGET) dev check
+
+# promtool reads no dashboards, so each panel's expression becomes a recording rule.
+check-alerts: ## Test the alert rules and parse the dashboard's queries; needs promtool and jq
+	promtool check rules docs/monitoring/alerts.yml
+	promtool test rules docs/monitoring/alerts_test.yml
+	@mkdir -p $(TARGET_DIR)
+	jq '{groups: [{name: "dashboard", rules: [.panels[] | .id as $$id | .targets[] | {record: "panel_\($$id)_\(.refId)", expr}]}]}' \
+		docs/monitoring/dashboard.json >$(TARGET_DIR)/dashboard-rules.json
+	promtool check rules $(TARGET_DIR)/dashboard-rules.json
+
+CARGO_DENY ?= cargo-deny
+audit: toolchain ## Check the dependencies' licences, sources and advisories; needs cargo-deny
+	$(CARGO_DENY) --locked check --config .ci/deny.toml licenses sources bans
+	@if timeout 60 $(CARGO_DENY) fetch --config .ci/deny.toml db; then $(CARGO_DENY) --locked check --config .ci/deny.toml advisories; \
+	else echo "advisories were NOT checked: their database cannot be reached"; fi
+
+SKIP_LOG = $(TARGET_DIR)/skipped.txt
+SYSTEM_TEST = SKIP_LOG=$(SKIP_LOG) $(TEST) --no-fail-fast --test tests
+# Tests named system_cross_* get the static and the ARM binaries, which CI builds while the other tests run. Those named
+# system_serial_* count writes or stall disks, and run one at a time. The rest mostly wait in namespaces of their own.
+test-system: test-system-native test-system-cross ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
+test-system-native: toolchain oracle
+	@mkdir -p $(TARGET_DIR) && : >$(SKIP_LOG)
+	SKIP_LOG=$(SKIP_LOG) $(UNIT_TEST) -- --test-threads=1 ::system_
+	$(SYSTEM_TEST) -- --test-threads=1 ::system_serial_
+	$(SYSTEM_TEST) -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_
+test-system-cross: toolchain oracle cross-binaries
+	RELEASE_BIN=$(STATIC) BOARDS=$$(cross/emulate.sh dev aarch64 armv7) $(SYSTEM_TEST) -- --test-threads=1 ::system_cross_ --skip erratum::
+	@touch $(SKIP_LOG); sort -u $(SKIP_LOG); echo "$$(cut -d' ' -f2 $(SKIP_LOG) | sort -u | wc -l) tests skipped"
+# Only the instruction limits need an optimised binary. `make dist-test` runs the optimised ARM ones, and scans for the erratum.
+cross-binaries: static arm64-dev armv7-dev
+arm64-dev: toolchain
+	if command -v qemu-aarch64 >/dev/null; then cross/build.sh $(ARM64_TARGET) dev; fi
+armv7-dev: toolchain
+	if command -v qemu-arm >/dev/null; then cross/build.sh $(ARMV7_TARGET) dev; fi
+
+test-upgrade: last-release ## Upgrade a cluster from the last release, and repair members of a mixed one
+	RELEASED_DIR=$(RELEASED_DIR) $(TEST) --test tests -- --ignored --test-threads=2 _$(LAST_RELEASE)
+
+BOARD_SUITE = ARMV7_BIN=$(TARGET_DIR)/$(ARMV7_TARGET)/release/bramble ARMV6_BIN=$(TARGET_DIR)/$(ARMV6_TARGET)/release/bramble \
+	tests/board/run.sh $(or $(AT),$(ARM64))
+test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board, cut its power and fill its card; needs root
+	$(BOARD_SUITE) bookworm-small
+
+test-kubeadm: static ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
+	tests/kubeadm/run.sh $(STATIC) init objects snapshot power-cut
+
+# These tasks start with `k3s switch`, which 0.3.0 lacks.
+K3S_TASKS := k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-rotation k3s-new-card
+test-lab: TASKS = quick-start upgrade new-card ssd old-ssd grow replace $(if $(filter 3f2e32f,$(LAST_RELEASE)),,$(K3S_TASKS))
+test-lab: soak-lab ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
+
+# Long suites. SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.
+SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab switch cross podman guards mutants
+SEED ?= 1
+SOAK = SEED=$(SEED) $(TEST) --test tests -- --ignored --nocapture --test-threads=1
+
+soak: ## Run a long suite: SUITE=sim, diff, crash, ... (without SUITE: list them)
+	@$(if $(filter $(SUITE),$(SUITES)),$(MAKE) --no-print-directory soak-$(SUITE),echo "SUITE is one of: $(SUITES)"; test -z "$(SUITE)")
+
+soak-sim: toolchain
+	SEED=$(SEED) SEEDS=$(or $(SEEDS),10000) $(TEST) --test sim -- --ignored --nocapture --test-threads=1
+soak-diff: toolchain oracle
+	N=$(or $(N),200000) $(SOAK) compat::differential::
+soak-crash: toolchain
+	N=$(or $(N),500) $(SOAK) durability::crash::
+soak-crash-disk: toolchain
+	$(TEST) --lib -- --ignored --nocapture server::tests:: backend::tests::soak_
+	env -u SEED RUNS=$(or $(RUNS),2000) $(TEST) --lib --test tests -- --nocapture mvcc::tests::randomized:: golden::lease::
+soak-power-cut: toolchain
+	N=$(or $(N),300) $(SOAK) durability::power_cut::
+soak-linear: toolchain
+	N=$(or $(N),5) $(SOAK) durability::linearizability::
+soak-chaos: toolchain
+	N=$(or $(N),10) $(SOAK) e2e::cluster::chaos::
+soak-hostile soak-limits: soak-%: release oracle
+	BRAMBLE_BIN=$(RELEASE) $(TEST) --test tests -- --include-ignored --nocapture --test-threads=1 robustness::$*::
+soak-kube: toolchain oracle oracle-kube
+	$(SOAK) compat::kubernetes:: --skip switch::
+soak-kube-load: release oracle
+	BRAMBLE_BIN=$(abspath $(or $(AT),$(RELEASE))) $(SOAK) compat::kubernetes_load::
+soak-kubeadm: static oracle
+	tests/kubeadm/run.sh $(STATIC) $(SCENARIOS)
+soak-upgrade: released
+	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::cluster::upgrade::
+soak-clients: toolchain
+	tests/compat/clients/install.sh $(TARGET_DIR)/clients
+	CLIENTS_DIR=$(TARGET_DIR)/clients $(SOAK) compat::clients::
+soak-migrate: toolchain oracle oracle-kube
+	tests/oracle/build.sh etcd34 etcd35 etcd36 kine
+	$(SOAK) e2e::etcd_directory:: $(addprefix e2e::migrate::,soak:: export:: moving::) compat::kubernetes::switch::
+soak-setup: released oracle
+	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::cluster::setup::
+soak-health: released oracle
+	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::health::
+soak-tls: toolchain oracle
+	$(SOAK) e2e::serving::tls:: compat::certificates::
+soak-registry: release oracle
+	BRAMBLE_BIN=$(RELEASE) $(SOAK) e2e::commands::registry_scale::
+soak-ageing: static
+	BRAMBLE_BIN=$(STATIC) $(SOAK) robustness::ageing::
+soak-board: arm64 arm32 released-package
+	RELEASED_PACKAGE=$(RELEASED_PACKAGE) $(BOARD_SUITE) $(SCENARIOS)
+soak-lab: $(if $(AT),,static) oracle last-package
+	rm -rf $(TARGET_DIR)/lab/dist
+	CARGO_TARGET_DIR=$(TARGET_DIR)/lab $(PACK_NATIVE) $(or $(AT),$(STATIC))
+	tests/lab/run.sh $(TARGET_DIR)/lab/dist/*.deb $(LAST_PACKAGE) $(TASKS)
+# The suite preloads a library, which the static binary would ignore.
+soak-switch: toolchain oracle $(if $(KUBE_BIN),,oracle-kube)
+	tests/oracle/build.sh kine etcd35 etcd36
+	$(CARGO) build --locked --profile test --bin bramble --examples
+	rm -rf $(TARGET_DIR)/switch && mkdir $(TARGET_DIR)/switch && strip -o $(TARGET_DIR)/switch/bramble $(TARGET_DIR)/debug/bramble
+	CARGO_TARGET_DIR=$(TARGET_DIR)/switch $(PACK_NATIVE) $(TARGET_DIR)/switch/bramble
+	tests/lab/switch.sh $(TARGET_DIR)/switch/dist/*.deb $(SCENARIOS)
+# cross has a target directory of its own, so that its binary does not replace that of `make arm64`.
+CROSS_DIR = $(TARGET_DIR)/cross-rs
+CROSS_BIN = $(CROSS_DIR)/$(ARM64_TARGET)/release/bramble
+soak-cross: toolchain oracle
+	tests/podman/cross.sh $(CROSS_DIR)
+	CARGO_TARGET_DIR=$(CROSS_DIR) AT=$(CROSS_BIN) package/dist.sh aarch64
+	ARM64_BIN=$(CROSS_BIN) BOARDS=$$(CARGO_TARGET_DIR=$(CROSS_DIR) cross/emulate.sh release aarch64) \
+		$(TEST) --test tests -- e2e::boards::
+soak-podman: $(if $(AT),,static)
+	tests/podman/image.sh $(or $(AT),$(STATIC)) $(TARGET_DIR)/registry
+soak-guards: toolchain oracle
+	GUARD="$(GUARD)" $(TEST) --test tests -- --ignored --nocapture mutation::guards::
+soak-mutants: toolchain
+	@command -v cargo-mutants >/dev/null || { echo "cargo-mutants is missing: cargo install --locked cargo-mutants"; exit 1; }
+	mkdir -p $(TARGET_DIR) $(if $(SINCE),&& git diff $(SINCE) -- src >$(TARGET_DIR)/mutants.diff)
+	env -u CARGO_TARGET_DIR $(CARGO) mutants --output $(TARGET_DIR) \
+		$(if $(SINCE),--in-diff $(TARGET_DIR)/mutants.diff,$(patsubst %,--file 'src/%/**',$(or $(MODULES),$(ROOMS),lease wal mvcc)))
+
+# The fuzzer resumes from CORPUS and writes failing inputs to FOUND. SANITIZE=1 adds AddressSanitizer, also to LMDB. Leak
+# detection is off because a server outlives each input; the memory limit catches leaks instead.
+TARGET ?= http2
+SECONDS ?= 60
+CORPUS ?= fuzz/corpus/$(TARGET)
+FOUND ?= fuzz/found/$(TARGET)
+fuzz: toolchain ## Fuzz one parser: TARGET=http2 SECONDS=60
+	mkdir -p $(CORPUS) $(FOUND)
+	fuzz/words.sh $(TARGET) >$(CORPUS).words
+	TARGET=$(TARGET) ASAN_OPTIONS=quarantine_size_mb=64:detect_leaks=0 $$(fuzz/build.sh) \
+		-dict=$(CORPUS).words -max_total_time=$(SECONDS) -timeout=30 -rss_limit_mb=1024 -max_len=4096 \
+		-artifact_prefix=$(FOUND)/ $(CORPUS) tests/robustness/fuzz/corpus/$(TARGET)
+
+bless: toolchain ## Rewrite the golden scripts' expected output, docs/flags.md and the man page's options; review the diff
+	BLESS=1 $(UNIT_TEST) -- config::tests::reference::
+	BLESS=1 $(TEST) --test tests -- golden::
+
+screenshots: toolchain ## Update the status page's screenshots in docs/img; needs Chromium
+	SCREENSHOTS=$(abspath docs/img) $(UNIT_TEST) -- status_page::browser
+
+oracle: toolchain-go
+	nice tests/oracle/build.sh etcd etcdctl34
+
+oracle-kube: toolchain-go
+	tests/oracle/build.sh kube
+
+debian:
+	package/debian.sh
+
+# Aliases for the first release's target names.
+SUITE_ALIASES := sim diff crash crash-disk power-cut linear chaos hostile limits guards mutants
+$(SUITE_ALIASES): %: soak-%
+test-kube: soak-kube
+kube-shaped: soak-kube-load
+fmt clippy doc: check
+board:
+	cross/build.sh $(ARMV7_TARGET) dev && cross/emulate.sh dev armv7
+
+.PHONY: $(addprefix soak-,$(SUITES)) $(SUITE_ALIASES)
