@@ -2,7 +2,7 @@
 
 CARGO ?= cargo
 TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
-TEST = $(CARGO) test --locked
+TEST = tests/nonempty.sh $(CARGO) test --locked
 # Makes the targets on its standard input, two at a time.
 MAKE_IN_PAIRS = xargs -n 1 -P 2 $(MAKE) --no-print-directory
 
