@@ -17,11 +17,12 @@ check-alerts: ## Test the alert rules and parse the dashboard's queries; needs p
 		docs/monitoring/dashboard.json >$(TARGET_DIR)/dashboard-rules.json
 	promtool check rules $(TARGET_DIR)/dashboard-rules.json
 
+# With REQUIRE_ADVISORIES=1, an unreachable database is a failure.
 CARGO_DENY ?= cargo-deny
 audit: toolchain ## Check the dependencies' licences, sources and advisories; needs cargo-deny
 	$(CARGO_DENY) --locked check --config .ci/deny.toml licenses sources bans
 	@if timeout 60 $(CARGO_DENY) fetch --config .ci/deny.toml db; then $(CARGO_DENY) --locked check --config .ci/deny.toml advisories; \
-	else echo "advisories were NOT checked: their database cannot be reached"; fi
+	else echo "advisories were NOT checked: their database cannot be reached"; test -z "$(REQUIRE_ADVISORIES)"; fi
 
 SKIP_LOG = $(TARGET_DIR)/skipped.txt
 SYSTEM_TEST = SKIP_LOG=$(SKIP_LOG) $(TEST) --no-fail-fast --test tests

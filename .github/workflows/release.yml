@@ -41,6 +41,12 @@ jobs:
           sudo apt-get install -y --no-install-recommends qemu-user libfaketime seccomp strace \
             qemu-system-arm cpio kmod debian-archive-keyring mmdebstrap systemd-container \
             python3-pip default-jdk-headless maven npm postgresql
+      - name: Install the tools from conda-forge
+        run: |
+          "$CONDA/bin/conda" create -y -q -p "$RUNNER_TEMP/tools" --override-channels -c conda-forge cargo-deny
+          echo "CARGO_DENY=$RUNNER_TEMP/tools/bin/cargo-deny" >>"$GITHUB_ENV"
+      - name: Check the dependencies' licences and advisories
+        run: make audit REQUIRE_ADVISORIES=1
       - name: Build and check the release
         env:
           DEBIAN_MIRROR: http://deb.debian.org/debian
