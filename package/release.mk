@@ -37,25 +37,36 @@ push-image: ## Push the images in target/dist as one multi-architecture image: R
 test-install: ## Test install.sh against a server on loopback; needs dpkg, python3, curl and wget
 	tests/install/run.sh
 
-# With CI set, a check that lacks a prerequisite fails. The optimiser, most guards and an emulated board each use one core, so two
-# targets run at a time.
-release-check: export CI = true
-release-check: ## Build a release, and run the checks that are too long for CI; needs root
+# Each stage is a target that also runs alone. With CI set, a check that lacks a prerequisite fails.
+STAGES = $(addprefix release-check-,dist source boards host package lab switch kube)
+release-check $(STAGES): export CI = true
+
+# The optimiser, most guards and an emulated board each use one core, so the first stages run two at a time.
+release-check: release-prerequisites ## Build a release, and run the checks that are too long for CI; needs root
+	+@echo $(wordlist 1,2,$(STAGES)) | $(MAKE_IN_PAIRS)
+	+@echo $(wordlist 3,4,$(STAGES)) | $(MAKE_IN_PAIRS) --assume-old=dist
+	$(MAKE) --assume-old=dist $(wordlist 5,$(words $(STAGES)),$(STAGES))
+
+release-prerequisites:
 	@test "$$(id -u)" = 0 || { echo "make release-check needs root, for the emulated board and the lab"; exit 1; }
 	@test $(words $(filter $(BOARDS),aarch64 armv7 armv6 $(shell uname -m))) = 4 || { echo "BOARDS must include the ARM boards and this machine"; exit 1; }
-	$(MAKE) test-install
-	+@echo dist release-check-source | $(MAKE_IN_PAIRS)
-	+@echo release-check-boards release-check-host | $(MAKE_IN_PAIRS)
 
 EARLIER_RELEASE = $(lastword $(filter-out $(LAST_RELEASE),$(RELEASED)))
-release-check-source:
+release-check-dist: release-prerequisites test-install dist
+# This stage takes the gated suites that have no stage of their own.
+release-check-source: release-prerequisites
 	$(MAKE) last-package test-upgrade LAST_RELEASE=$(EARLIER_RELEASE)
-	$(MAKE) soak-clients soak-guards
-release-check-boards:
+	$(MAKE) $(addprefix soak-,$(filter-out $(STAGES:release-check-%=%),$(RELEASE_SUITES)))
+release-check-boards: release-prerequisites dist
 	$(BOARD_SUITE) bookworm-small power-cut restore armv6
 # AT keeps the binary of `make dist` from being rebuilt without its commit.
-release-check-host: dist-test
+release-check-host: release-prerequisites dist dist-test
 	$(MAKE) test-lab AT=$(STATIC) LAST_RELEASE=$(EARLIER_RELEASE)
+release-check-package: release-prerequisites dist package-test recovery-test
+release-check-lab: release-prerequisites dist
+	$(MAKE) soak-lab AT=$(STATIC)
+release-check-switch: release-prerequisites soak-switch
+release-check-kube: release-prerequisites soak-kube
 
 test-dist: dist-test package-test recovery-test ## Test the output of `make dist` under qemu and, as root, under systemd
 

@@ -60,13 +60,23 @@ K3S_TASKS := k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-rotation k3s-n
 test-lab: TASKS = quick-start upgrade new-card ssd old-ssd grow replace $(if $(filter 3f2e32f,$(LAST_RELEASE)),,$(K3S_TASKS))
 test-lab: soak-lab ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
 
-# Long suites. SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.
-SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube kube-load kubeadm upgrade clients migrate setup health tls registry ageing board lab switch cross podman guards mutants
+# Long suites, by their gate. `make release-check` runs these whole,
+RELEASE_SUITES := clients guards lab switch kube
+# it or CI runs a part of these,
+PARTLY_GATED_SUITES := upgrade kubeadm board
+# and only the release checklist in CONTRIBUTING.md asks for these.
+MANUAL_SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube-load migrate setup health tls registry ageing \
+	cross podman mutants
+SUITES := $(RELEASE_SUITES) $(PARTLY_GATED_SUITES) $(MANUAL_SUITES)
+LIST_SUITES = printf '%s\n' "SUITE is one of:" "  in release-check: $(RELEASE_SUITES)" \
+	"  partly in CI or release-check: $(PARTLY_GATED_SUITES)" "  manual: $(MANUAL_SUITES)"
+
+# SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.
 SEED ?= 1
 SOAK = SEED=$(SEED) $(TEST) --test tests -- --ignored --nocapture --test-threads=1
 
 soak: ## Run a long suite: SUITE=sim, diff, crash, ... (without SUITE: list them)
-	@$(if $(filter $(SUITE),$(SUITES)),$(MAKE) --no-print-directory soak-$(SUITE),echo "SUITE is one of: $(SUITES)"; test -z "$(SUITE)")
+	@$(if $(filter $(SUITE),$(SUITES)),$(MAKE) --no-print-directory soak-$(SUITE),$(LIST_SUITES); test -z "$(SUITE)")
 
 soak-sim: toolchain
 	SEED=$(SEED) SEEDS=$(or $(SEEDS),10000) $(TEST) --test sim -- --ignored --nocapture --test-threads=1
@@ -115,13 +125,15 @@ soak-lab: $(if $(AT),,static) oracle last-package
 	rm -rf $(TARGET_DIR)/lab/dist
 	CARGO_TARGET_DIR=$(TARGET_DIR)/lab $(PACK_NATIVE) $(or $(AT),$(STATIC))
 	tests/lab/run.sh $(TARGET_DIR)/lab/dist/*.deb $(LAST_PACKAGE) $(TASKS)
-# The suite preloads a library, which the static binary would ignore.
-soak-switch: toolchain oracle $(if $(KUBE_BIN),,oracle-kube)
-	tests/oracle/build.sh kine etcd35 etcd36
+SWITCH_ORACLES = kine etcd35 etcd36
+soak-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube)
+	tests/oracle/build.sh $(SWITCH_ORACLES)
+	tests/lab/switch.sh $(TARGET_DIR)/switch/dist/*.deb $(SCENARIOS)
+# The suite preloads a library, which the static binary would ignore. `--examples` selects the features of the black-box tests' binary.
+switch-package: toolchain
 	$(CARGO) build --locked --profile test --bin bramble --examples
 	rm -rf $(TARGET_DIR)/switch && mkdir $(TARGET_DIR)/switch && strip -o $(TARGET_DIR)/switch/bramble $(TARGET_DIR)/debug/bramble
 	CARGO_TARGET_DIR=$(TARGET_DIR)/switch $(PACK_NATIVE) $(TARGET_DIR)/switch/bramble
-	tests/lab/switch.sh $(TARGET_DIR)/switch/dist/*.deb $(SCENARIOS)
 # cross has a target directory of its own, so that its binary does not replace that of `make arm64`.
 CROSS_DIR = $(TARGET_DIR)/cross-rs
 CROSS_BIN = $(CROSS_DIR)/$(ARM64_TARGET)/release/bramble

@@ -30,6 +30,8 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
+          # kine needs a recent patch release.
+          check-latest: true
           cache: false
       # With the compiler that Cargo.toml names, anyone can rebuild the same bytes.
       - name: Install Rust and the tests' tools
@@ -40,11 +42,12 @@ jobs:
           sudo apt-get update
           sudo apt-get install -y --no-install-recommends qemu-user libfaketime seccomp strace \
             qemu-system-arm cpio kmod debian-archive-keyring mmdebstrap systemd-container \
-            python3-pip default-jdk-headless maven npm postgresql
+            python3-pip default-jdk-headless maven npm postgresql age sqlite3
       - name: Install the tools from conda-forge
         run: |
-          "$CONDA/bin/conda" create -y -q -p "$RUNNER_TEMP/tools" --override-channels -c conda-forge cargo-deny
-          echo "CARGO_DENY=$RUNNER_TEMP/tools/bin/cargo-deny" >>"$GITHUB_ENV"
+          "$CONDA/bin/conda" create -y -q -p "$RUNNER_TEMP/tools" --override-channels -c conda-forge cargo-deny seaweedfs rclone
+          bin=$RUNNER_TEMP/tools/bin
+          printf '%s\n' "CARGO_DENY=$bin/cargo-deny" "WEED=$bin/weed" "RCLONE=$bin/rclone" >>"$GITHUB_ENV"
       - name: Check the dependencies' licences and advisories
         run: make audit REQUIRE_ADVISORIES=1
       - name: Build and check the release
