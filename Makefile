@@ -50,8 +50,9 @@ test-binaries: toolchain
 	$(BLACK_BOX_TEST) --no-run
 black-box: toolchain oracle ## Run the simulator and the black-box tests; FILTER=e2e::backup:: selects some
 	$(BLACK_BOX_TEST) -- $(DEFAULT_TESTS) $(FILTER)
+# This selects nothing by name, and the documentation need not have a runnable example.
 doc-tests: toolchain
-	$(TEST) --doc
+	$(CARGO) test --locked --doc
 
 clean: ## Remove the build output
 	$(CARGO) clean
