@@ -1,5 +1,6 @@
 //! Data in released formats must keep opening with all its contents. This file tests the formats of 31b32ef; the
-//! submodules test those added since. `e2e::recovery::switched` tests the files of `k3s switch`, which need a board.
+//! submodules test those added since. The files of `k3s switch` need a board: see `e2e::recovery::switched` and
+//! `e2e::cluster::upgrade::cards`.
 
 // LMDB's layout depends on the word size, and most data directories are from a 64-bit binary.
 #[cfg(target_pointer_width = "64")]
@@ -8,6 +9,7 @@ mod backup;
 mod cluster_init;
 #[cfg(target_pointer_width = "64")]
 mod data_directories;
+mod lineage;
 #[cfg(target_pointer_width = "64")]
 mod markers;
 #[cfg(target_pointer_width = "64")]

@@ -1,6 +1,9 @@
 //! A rolling upgrade from each release, under load and with the history checked, and how the first
 //! release and auth exclude each other.
 
+// LMDB's layout depends on the word size, and the fixtures are from a 64-bit binary.
+#[cfg(target_pointer_width = "64")]
+mod cards;
 mod forced;
 mod repair;
 mod space;

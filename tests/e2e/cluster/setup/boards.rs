@@ -65,7 +65,10 @@ ip address add 10.80.0.100/24 dev lan
 const INIT: &str = r#"
 mount -t tmpfs none /run
 mkdir /run/bin
-for name in bramble bramble-under-test etcdctl sudo systemctl; do touch /run/bin/$name; mount --bind "$1/$name" /run/bin/$name; done
+for name in bramble bramble-under-test etcd etcdctl etcdutl sudo systemctl; do
+    touch /run/bin/$name
+    mount --bind "$1/$name" /run/bin/$name
+done
 for dir in /etc /root /var/lib; do mount -t tmpfs none $dir; done
 mkdir -p /etc/systemd/system /etc/default
 echo 'hosts: files' >/etc/nsswitch.conf
@@ -106,7 +109,9 @@ impl Boards {
         }
         symlink(fs::canonicalize(binary).unwrap(), bin.join("bramble")).unwrap();
         symlink(fs::canonicalize(under_test()).unwrap(), bin.join("bramble-under-test")).unwrap();
-        symlink(oracle("etcdctl"), bin.join("etcdctl")).unwrap();
+        for name in ["etcd", "etcdctl", "etcdutl"] {
+            symlink(oracle(name), bin.join(name)).unwrap();
+        }
         boards.sh("ip link add lan type bridge; ip link set lan up").success();
         if boards.sshd.is_some() {
             boards.sh(REAL_SSH).success();

@@ -49,18 +49,34 @@ if [ -e /run/interrupt ] && [ "$1" != supervise ]; then
     [ $calls -gt 0 ] || { rm /run/interrupt && kill -9 $PPID && exit 1; }
 fi
 
+# Or it names that call in this file, by a regular expression.
+if [ -e /run/interrupt-at ] && echo "$*" | grep -qxf /run/interrupt-at; then
+    rm /run/interrupt-at && kill -9 $PPID && exit 1
+fi
+
+# Ends the process that /root/k3s has left running, if it has recorded one.
+stop_k3s() {
+    if [ -e $state/k3s.pid ]; then
+        kill -9 "-$(cat $state/k3s.pid)" 2>/dev/null || true
+        while kill -0 "$(cat $state/k3s.pid)" 2>/dev/null; do sleep 0.02; done
+    fi
+    rm -f $state/k3s $state/k3s.pid
+}
+
 # k3s.service runs the test's script /root/k3s at each start, and then counts as running. The script gets the caller's pid.
 case $* in
 "show k3s "*)
     printf 'LoadState=loaded\nSubState=%s\n' "$(cat $state/k3s 2>/dev/null || echo dead)"
+    grep -s ^ExecStart= /etc/systemd/system/k3s.service | sed 's|=\(.*\)|={ path=/root/k3s ; argv[]=\1 ; }|'
     exit
     ;;
 start*" k3s" | restart*" k3s")
+    [ "$1" = start ] || stop_k3s
     sh -e /root/k3s $PPID
     echo running >$state/k3s
     exit
     ;;
-"stop k3s") exec rm -f $state/k3s ;;
+"stop k3s") stop_k3s && exit ;;
 esac
 
 case $1 in
