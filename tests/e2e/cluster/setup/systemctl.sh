@@ -5,6 +5,7 @@ set -eu
 
 state=/run/service
 mkdir -p $state
+[ "$1" != --system ] || shift
 
 # directive NAME: its values in the drop-ins, as of the last daemon-reload.
 directive() {

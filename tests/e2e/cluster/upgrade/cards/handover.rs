@@ -101,7 +101,8 @@ fn pack_all(boards: &Boards, fixture: &str) {
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_fixtures() {
     let boards = Boards::boot_with(3, &released(), None).unwrap();
-    boards.sh(&format!("bramble cluster init {BOARDS}")).success();
+    // The longest validity, so that the tests do not expire.
+    boards.sh(&format!("bramble cluster init --days 65535 {BOARDS}")).success();
     let members = NUMBERS.map(|number| start_etcd(&boards, number));
     let put = "etcdctl --endpoints=https://127.0.0.1:2379 --cacert pi?/ca.crt --dial-timeout=60s --command-timeout=60s put";
     on_all(&boards, &format!("{put} {BOOTSTRAP_KEY} ca; {put} /registry/pods/$(echo pi?) on-etcd"));
