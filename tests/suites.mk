@@ -60,6 +60,12 @@ K3S_TASKS := k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-rotation k3s-n
 test-lab: TASKS = quick-start upgrade new-card ssd old-ssd grow replace $(if $(filter 3f2e32f,$(LAST_RELEASE)),,$(K3S_TASKS))
 test-lab: soak-lab ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
 
+test-switch: SCENARIOS = etcd servers-failures
+test-switch switch-oracles: SWITCH_ORACLES = kine etcd36
+test-switch: soak-switch ## Switch one and three k3s servers from etcd to Bramble, and undo that; needs root
+switch-oracles: toolchain-go
+	tests/oracle/build.sh $(SWITCH_ORACLES)
+
 # Long suites, by their gate. `make release-check` runs these whole,
 RELEASE_SUITES := clients guards lab switch kube
 # it or CI runs a part of these,
