@@ -13,6 +13,7 @@ mod dns;
 pub mod etcd_directory;
 mod health;
 mod migrate;
+mod operation;
 mod recovery;
 mod seed;
 mod serving;

@@ -1,0 +1,17 @@
+//! The rules that all commands that change a board share: their target, their record, and what may follow an interruption.
+
+mod dead_hardware;
+mod interrupted;
+mod site;
+mod start;
+mod table;
+mod target;
+mod unfinished_restore;
+
+#[test]
+#[ignore = "takes about 40 minutes"]
+fn soak_status_leads_on_from_every_kill_point() {
+    for row in table::ONE_PER_COMMAND {
+        interrupted::kill_at_every_call(row);
+    }
+}

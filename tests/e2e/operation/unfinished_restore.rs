@@ -1,0 +1,44 @@
+//! The ways in which an interrupted restore ends.
+
+use super::interrupted::{Interrupted, interrupt};
+use super::start::Start;
+use super::table::{RECOVER, REJOIN, RESTORE_AT_AGE, RESTORE_ON_NEW_CARD, RESTORE_WITHOUT_STORE, Row};
+
+#[test]
+fn system_finished_restore_resumes_the_backups() {
+    let Some(Interrupted { site, .. }) = interrupt(&RESTORE_ON_NEW_CARD) else { return };
+    site.obey_status();
+    site.prints("bramble backup", &["/mnt/usb/"]);
+}
+
+/// The same words now mean a later moment.
+#[test]
+fn system_repeated_age_is_refused() {
+    let Some(Interrupted { site, line }) = interrupt(&RESTORE_AT_AGE) else { return };
+    site.refuses(RESTORE_AT_AGE.command, 1, &line);
+    site.obey_status();
+    site.assert_serves_all();
+}
+
+#[test]
+fn system_restore_is_given_up_for_the_present_store() {
+    let Some(Interrupted { site, .. }) = interrupt(&RESTORE_ON_NEW_CARD) else { return };
+    site.ok("umount /mnt/usb; bramble restore /var/lib/bramble --yes");
+    site.assert_has_reached("bramble");
+}
+
+#[test]
+fn system_fresh_switch_ends_a_restore() {
+    let Some(Interrupted { site, .. }) = interrupt(&RESTORE_ON_NEW_CARD) else { return };
+    site.ok("bramble k3s switch --fresh --yes");
+    assert!(site.unfinished(1).is_none());
+    assert_eq!(site.ok("./k3s keys"), "");
+}
+
+#[test]
+fn system_rejoin_ends_a_restore() {
+    let Some(Interrupted { site, .. }) = interrupt(&Row { start: Start::Outage, ..RESTORE_WITHOUT_STORE }) else { return };
+    site.run_on(2, RECOVER).success();
+    site.ok(REJOIN);
+    site.assert_has_reached("bramble");
+}
