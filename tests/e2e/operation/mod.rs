@@ -1,7 +1,11 @@
 //! The rules that all commands that change a board share: their target, their record, and what may follow an interruption.
 
+mod advice;
 mod dead_hardware;
+mod etcd_snapshots;
 mod interrupted;
+mod login;
+mod servers;
 mod site;
 mod start;
 mod table;

@@ -1,0 +1,62 @@
+//! What the commands find out about k3s, and tell its owner.
+
+use super::site::{BOARDS, Site};
+use super::start::Start;
+use super::table::{SWITCH, SWITCH_ALL};
+
+#[test]
+fn system_joining_server_is_sent_to_cluster_add() {
+    let Some(site) = Start::Sqlite.boot() else { return };
+    site.ok("systemctl stop k3s; rm -r /var/lib/rancher/k3s/server/*");
+    site.ok("echo server: https://10.79.0.2:6443 >/etc/rancher/k3s/config.yaml");
+    site.refuses(SWITCH, 1, "cluster add");
+}
+
+#[test]
+fn system_preloaded_images_do_not_make_an_agent() {
+    let Some(site) = Start::NewCard.boot() else { return };
+    site.ok("mkdir -p /var/lib/rancher/k3s/agent/images; bramble restore /mnt/usb --yes");
+    site.prints("cat /var/lib/rancher/k3s/server/token", &["server:throwaway"]);
+    site.prints(SWITCH, &["install it as it was"]);
+}
+
+/// Below LUKS or LVM, a card cannot be told from another disk.
+#[test]
+fn system_switch_from_sqlite_offers_low_wear_on_any_disk() {
+    let Some(site) = Start::Sqlite.boot() else { return };
+    site.prints(SWITCH, &["--low-wear"]);
+}
+
+#[test]
+fn system_switch_warns_that_file_backups_go_stale() {
+    for (start, command) in [(Start::Sqlite, SWITCH), (Start::Etcd, SWITCH_ALL)] {
+        let Some(site) = start.boot() else { return };
+        site.prints(&format!("{command} --dry-run"), &["server/db", "/var/lib/bramble-backups"]);
+    }
+}
+
+#[test]
+fn system_etcd_with_a_separate_wal_is_sent_to_migrate() {
+    let Some(site) = Site::boot() else { return };
+    site.ok("systemctl disable --now bramble; ./k3s install --cluster-init=true --etcd-arg=wal-dir=/mnt/ssd/wal");
+    site.refuses(SWITCH, 1, "--from-wal-dir");
+    site.ok("systemctl stop k3s");
+    site.refuses(SWITCH, 1, "--from-wal-dir");
+}
+
+#[test]
+fn system_growth_warns_that_low_wear_ends() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let init = format!("bramble cluster init {BOARDS} --ssh --dry-run");
+    assert!(!site.ok(&init).contains("wear"));
+    site.ok(&format!("{SWITCH} --low-wear"));
+    site.prints(&init, &["Warning", "wear"]);
+}
+
+#[test]
+fn system_restore_shows_the_true_revision_with_low_wear() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(&format!("{SWITCH} --low-wear; systemctl stop k3s"));
+    let revision = site.ok("bramble put a 1 -w fields | sed -n 's/^.Revision. : //p'");
+    site.prints("bramble restore saved.db --dry-run | grep 'Present store'", &[&format!("at revision {revision}")]);
+}

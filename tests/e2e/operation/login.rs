@@ -1,0 +1,59 @@
+//! How the commands with `--ssh` log in to a board.
+
+use super::site::{BOARDS, Site, UNCHANGED};
+use super::start::Start;
+use super::table::SWITCH_ALL;
+
+/// Replaces `ssh` with one that logs in only by name, and for which `pi2` means the board `target`.
+fn accept_only_names(site: &Site, target: &str) {
+    let ssh = format!(
+        r#"#!/bin/sh
+while [ "${{1#-}}" != "$1" ]; do
+    case $1 in -l | -o) shift ;; esac
+    shift
+done
+case $1 in
+pi1) exec enter "$@" ;;
+pi2) shift; exec enter {target} "$@" ;;
+esac
+echo "$1: Permission denied (publickey)." >&2
+exit 255"#
+    );
+    site.boards.sh(&format!("cat >bin/ssh <<'END'\n{ssh}\nEND")).success();
+}
+
+#[test]
+fn system_switch_logs_in_by_name_if_that_is_the_same_machine() {
+    let Some(site) = Start::Etcd.boot() else { return };
+    accept_only_names(&site, "pi1");
+    site.refuses(SWITCH_ALL, 1, UNCHANGED);
+    accept_only_names(&site, "pi2");
+    site.ok(SWITCH_ALL);
+    site.assert_has_reached("bramble");
+    assert_eq!(site.boards.members(1)[1][2], "https://10.79.0.2:2380");
+}
+
+#[test]
+fn system_init_logs_in_by_name_if_that_is_the_same_machine() {
+    let Some(mut site) = Site::boot() else { return };
+    let init = format!("bramble cluster init {BOARDS} --ssh --yes");
+    site.boards.boot_new_card(3);
+    // A folder, with its keys, is copied to a temporary directory.
+    site.run_on(3, r"printf '#!/bin/sh\ntouch /root/copied; exit 1\n' >/run/bin/mktemp; chmod +x /run/bin/mktemp").success();
+    accept_only_names(&site, "pi3");
+    site.run(&init).failure(1, "pi2");
+    assert_eq!(site.run_on(3, "ls").success(), "");
+    accept_only_names(&site, "pi2");
+    site.ok(&init);
+    assert_eq!(site.boards.voters(1), ["pi1", "pi2"]);
+}
+
+/// sudo-rs puts its own words around the prompt that it is given.
+#[test]
+fn system_password_prompt_of_sudo_rs_is_recognised() {
+    let Some(site) = Site::boot() else { return };
+    let sudo = r#"while getopts Snp: flag; do [ $flag != p ] || printf "[sudo: %s] Password: " "$OPTARG" >&2; done; exit 1"#;
+    site.on_all(&format!(r"cd /run/bin; umount sudo; printf '#!/bin/sh\n%s\n' '{sudo}' >sudo; chmod +x sudo"));
+    site.on_all(r"cd /run/bin; printf '#!/bin/sh\necho 1000\n' >id; chmod +x id");
+    site.refuses(SWITCH_ALL, 1, "sudo needs a password");
+}

@@ -1,0 +1,62 @@
+//! `k3s switch --ssh` and `k3s leave --ssh` on servers that a playbook or their owner has changed.
+
+use super::site::BOARDS;
+use super::start::{Start, install_on_etcd};
+use super::table::{LEAVE_ALL, SWITCH_ALL};
+
+#[test]
+fn system_write_to_etcd_during_the_hold_is_kept() {
+    let Some(mut site) = Start::Etcd.boot() else { return };
+    site.on_all("bramble k3s step prepare pi?");
+    site.on_all("bramble k3s step hold");
+    site.ok("bramble k3s step convert");
+    site.on_all("./k3s spawn");
+    site.write();
+    site.on_all("systemctl stop k3s");
+    site.prints(SWITCH_ALL, &["Converted"]);
+    site.assert_has_reached("bramble");
+}
+
+#[test]
+fn system_leave_cleans_up_after_uninstalled_servers() {
+    let Some(site) = Start::Etcd.boot() else { return };
+    site.ok(SWITCH_ALL);
+    site.on_all("./k3s uninstall");
+    // The leases of real API servers expire.
+    site.ok("bramble del /registry/masterleases/ --prefix");
+    let problems = site.problems(1);
+    assert!(problems.iter().any(|finding| finding.id.starts_with("k3s-")), "{problems:?}");
+    site.ok("bramble k3s leave --ssh --yes");
+    site.on_all("test ! -e /etc/bramble-cluster; test -e /run/service/disabled; test -d /var/lib/bramble.old-1");
+
+    install_on_etcd(&site);
+    site.eventually("./k3s put /registry/pods/new");
+    site.ok(SWITCH_ALL);
+    assert_eq!(site.ok("bramble get /registry/pods/ --prefix --keys-only").trim(), "/registry/pods/new");
+}
+
+#[test]
+fn system_leave_refuses_a_flag_that_names_a_dead_server() {
+    let Some(site) = Start::Cluster.boot() else { return };
+    let url = "https://10.79.0.3:6443";
+    site.on_all(&format!("sed -i '/^ExecStart/s|$|--server={url}|' /etc/systemd/system/k3s.service"));
+    site.refuses(LEAVE_ALL, 1, url);
+}
+
+/// k3s would list Bramble's files as its own snapshots.
+#[test]
+fn system_leave_names_the_backups_among_the_snapshots() {
+    let Some(site) = Start::Etcd.boot() else { return };
+    site.on_all("echo etcd-snapshot-dir: /mnt/usb >/etc/rancher/k3s/config.yaml");
+    site.ok(SWITCH_ALL);
+    site.prints(&format!("{LEAVE_ALL} --dry-run"), &["/mnt/usb/bramble"]);
+}
+
+#[test]
+fn system_directory_is_accepted_after_a_replacement() {
+    let Some(site) = Start::Etcd.boot() else { return };
+    site.boards.sh("bramble cluster replace pi1 --yes; cp -a bramble-cluster copy").success();
+    site.boards.sh(&format!("bramble cluster init {BOARDS} --out copy")).success();
+    site.ok(SWITCH_ALL);
+    site.assert_has_reached("bramble");
+}
