@@ -5,6 +5,7 @@ mod dead_hardware;
 mod etcd_snapshots;
 mod interrupted;
 mod login;
+mod purge;
 mod servers;
 mod site;
 mod start;
