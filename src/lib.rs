@@ -15,7 +15,7 @@
 //! | Module | Job | May use |
 //! |---|---|---|
 //! | `main` | The binary's entry point | [`cli`] |
-//! | [`cli`] | Picks the command; starts and stops a server; discovery | [`ctl`], [`board::service`], [`client`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`], [`grpc`], [`pb`] |
+//! | [`cli`] | Picks the command; starts and stops a server; discovery | [`ctl`], [`board::machine::service`], [`client`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`], [`grpc`], [`pb`] |
 //! | [`ctl`] | Operator commands, compatible with etcdctl | [`board`], [`terminal`], [`client`], [`migrate`], [`backup`], [`server::offline`], [`mvcc::HashKv`], [`grpc`], [`pb`] |
 //! | [`board`] | Administers the installed service and its cluster | [`terminal`], [`client`], [`migrate`], [`backup`], [`server`], [`pb`] |
 //! | [`terminal`] | A command's messages, progress, prompts and exit code | [`client`], [`backup`] |

@@ -1,43 +1,27 @@
 //! Administers the installed service and its cluster. `ctl` parses the arguments.
 //!
 //! ```text
-//! folder.rs  the names of a board's files, and atomic writes
-//! mounts.rs  the mounted file systems
-//! access.rs  the service's user, and its access to other disks
-//! pki/       the CA, its keys and the roster
-//! members/   requests to running members
-//! store/     inspects a store, and moves it aside
-//! service/   the systemd service: its state, its settings and its restart
-//! k3s/       the model of this board's k3s
-//! backup/    `backup`
-//! restore/   `restore`
-//! disk/      `disk`
-//! switch/    `k3s switch` and `k3s leave`
-//! cluster/   the cluster commands that run on a board
-//! admin/     the cluster commands that run where the CA's key is
-//! servers/   `k3s switch` and `k3s leave` for several servers
-//! outage.rs  the causes of an outage that the server cannot report
+//! operation/  the entry of every command that changes this board, and the commands that have not finished
+//! machine/    this board's files, disks, services and store
+//! remote/     requests to members, and ssh
+//! k3s/        `k3s`, and the model of this board's k3s
+//! cluster/    `cluster`
+//! backup/     `backup`
+//! restore/    `restore`
+//! disk/       `disk`
 //! ```
 //!
 //! Each command derives its next step from the files, the service and the member list, so it can be run again after an
 //! interruption at any point.
 
-mod access;
-pub mod admin;
 pub mod backup;
 pub mod cluster;
 pub mod disk;
-pub mod folder;
 pub mod k3s;
-mod members;
-mod mounts;
-pub mod outage;
-pub mod pki;
+pub mod machine;
+pub mod operation;
+pub mod remote;
 pub mod restore;
-pub mod servers;
-pub mod service;
-mod store;
-pub mod switch;
 #[cfg(test)]
 mod tests;
 

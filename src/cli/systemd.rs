@@ -13,7 +13,7 @@ use futures_lite::{StreamExt as _, future};
 use sd_notify::NotifyState;
 use smol::Executor;
 
-use crate::board::service::STARTING_STATUS;
+use crate::board::machine::service::STARTING_STATUS;
 use crate::ctl::{COMMAND_SEPARATOR, FAILED_STATUS};
 use crate::error::Fault;
 use crate::escape;

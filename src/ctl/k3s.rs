@@ -9,11 +9,11 @@ use super::cluster::arguments::{options, parse_boards};
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
-use crate::board::admin::ssh::Ssh;
-use crate::board::admin::workspace::Options;
-use crate::board::k3s::report::{self, Assessment};
-use crate::board::servers::{agent, coordinator};
-use crate::board::switch::{Choice, Command, Request, Wishes};
+use crate::board::cluster::coordinator::workspace::Options;
+use crate::board::k3s::model::report::{self, Assessment};
+use crate::board::k3s::several::{agent, coordinator};
+use crate::board::k3s::single::{Choice, Command, Request, Wishes};
+use crate::board::remote::ssh::Ssh;
 use crate::terminal::Consent;
 use crate::{escape, json};
 

@@ -75,7 +75,7 @@ pub(crate) use status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
 // For the fuzz targets.
 #[doc(hidden)]
 pub use {
-    crate::board::pki::roster,
+    crate::board::cluster::pki::roster,
     registry::{decode, render},
 };
 

@@ -10,12 +10,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::backup::{Attachment, Attachments, Requests};
-use crate::board::k3s::datastore::place_tombstone;
-use crate::board::k3s::facts::Facts;
-use crate::board::k3s::installation::{Installation, TOKEN as K3S_TOKEN};
-use crate::board::k3s::record::{self, Record};
-use crate::board::k3s::report::{self, Assessment};
-use crate::board::service::{Service, Unit, k3s};
+use crate::board::k3s::model::datastore::place_tombstone;
+use crate::board::k3s::model::facts::Facts;
+use crate::board::k3s::model::installation::{Installation, TOKEN as K3S_TOKEN};
+use crate::board::k3s::model::record::{self, Record};
+use crate::board::k3s::model::report::{self, Assessment};
+use crate::board::machine::service::{Service, Unit, k3s};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::terminal::Exit;

@@ -7,9 +7,9 @@ use super::plan::{self, DEFAULT_DIR, Facts, Plan};
 use super::settings::Settings;
 use super::{carried, directory};
 use crate::backup::{Destination, Placement, request_backup, requests_per_month};
-use crate::board::access;
-use crate::board::mounts::Mounts;
-use crate::board::service::{Service, Unit};
+use crate::board::machine::access;
+use crate::board::machine::mounts::Mounts;
+use crate::board::machine::service::{Service, Unit};
 use crate::config::server_config::server_config;
 use crate::terminal::Exit;
 

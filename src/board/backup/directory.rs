@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use super::plan::{DEFAULT_DIR, MOUNT_PARENTS};
 use crate::backup::{BackupFile, Destination, SUBDIRECTORY, log_name};
-use crate::board::access::{self, UNUSABLE, check_value};
-use crate::board::mounts::{Mount, Mounts};
+use crate::board::machine::access::{self, UNUSABLE, check_value};
+use crate::board::machine::mounts::{Mount, Mounts};
 use crate::config::Config;
 use crate::error::Fault;
 use crate::host::{Disk as _, OsDisk, Owner, retry_as_owner};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use super::installed_destination;
 use crate::backup::{Destination, log_name};
-use crate::board::service::Service;
-use crate::board::store::move_files_aside;
+use crate::board::machine::service::Service;
+use crate::board::machine::store::move_files_aside;
 use crate::error::Fault;
 
 /// Moves the stopped service's backups into a subdirectory. A restore would prefer them, because their revisions are higher.

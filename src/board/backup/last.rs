@@ -8,8 +8,8 @@ use crate::backup::{
     BackupFile, Compression, Destination, Encoding, Ledger, Recipient, SnapshotWriter, Target, next_sequence, read_includes,
     save, scratch_dir,
 };
-use crate::board::service::Service;
-use crate::board::store::Store;
+use crate::board::machine::service::Service;
+use crate::board::machine::store::Store;
 use crate::host::system_time;
 use crate::server::offline::StoppedMember;
 use crate::terminal::Exit;

@@ -25,8 +25,8 @@ mod settings;
 use std::ffi::OsString;
 use std::path::Path;
 
+use super::machine::service::Service;
 use crate::backup::{Destination, Recipient, check_recipients};
-use crate::board::service::Service;
 use crate::config::lossless;
 use crate::terminal::{Consent, Exit};
 use change::{Change, back_up};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::backup::Destination;
-use crate::board::mounts::{Mount, Mounts};
+use crate::board::machine::mounts::{Mount, Mounts};
 use crate::pending_file::parent;
 
 /// The unit's `ETCD_BACKUP_DEFAULT_DIR`, which systemd creates.

@@ -1,17 +1,16 @@
 //! Continues the backups of a lost card on its successor.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use super::change::Change;
 use super::plan::{DEFAULT_DIR, MOUNT_PARENTS};
 use super::settings;
 use crate::backup::{BackupFile, Destination, Recipient, SUBDIRECTORY};
-use crate::board::mounts::{Mount, Mounts};
-use crate::board::service::Service;
+use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::service::Service;
 use crate::escape::shell_word;
 use crate::terminal::Exit;
 

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use super::plan::{log_interval, mount_holder, writable_path};
 use crate::backup::Destination;
-use crate::board::access::{check_value, unit_text};
-use crate::board::folder;
-use crate::board::mounts::Mounts;
-use crate::board::service::{Restart, Service};
+use crate::board::machine::access::{check_value, unit_text};
+use crate::board::machine::folder;
+use crate::board::machine::mounts::Mounts;
+use crate::board::machine::service::{Restart, Service};
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
 use crate::pending_file::{PendingFile, parent};

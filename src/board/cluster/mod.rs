@@ -1,27 +1,11 @@
-//! The cluster commands that run on a board. They need the network, and no CA key.
+//! The `cluster` commands.
 //!
 //! ```text
-//! configuration.rs the files of a board's folder that follow from the roster
-//! install.rs       `install`, which makes a board match its folder
-//! install_plan.rs  its decisions, without I/O
-//! settings.rs      the variables that it gives to the service
-//! founding.rs      when it may found an empty cluster
-//! restart.rs       when it restarts a running member
-//! peer_urls.rs     how it updates the URLs of boards that have moved
-//! removal.rs       how it removes members
-//! recover.rs       `recover`, which continues alone after the quorum is lost
-//! rejoin.rs        `rejoin`, which replaces a board's store with that of the running cluster
-//! report.rs        the reports of `install` and `rejoin`
+//! pki/          the CA, its keys and the roster
+//! member/       the commands that run on a board
+//! coordinator/  the commands that run where the CA's key is
 //! ```
 
-pub mod configuration;
-mod founding;
-pub mod install;
-pub mod install_plan;
-mod peer_urls;
-pub mod recover;
-pub mod rejoin;
-mod removal;
-mod report;
-mod restart;
-pub mod settings;
+pub mod coordinator;
+pub mod member;
+pub mod pki;

@@ -13,10 +13,10 @@ mod switch;
 use std::path::PathBuf;
 
 use super::backup::{installed_destination, resume_on_new_card, warn_of_shared_device};
-use super::k3s::report::print_step_after_replacement;
+use super::k3s::model::report::print_step_after_replacement;
+use super::machine::service::Service;
+use super::machine::store::Store;
 use super::restore::{Files, Incoming};
-use super::service::Service;
-use super::store::Store;
 use crate::backup::{Attachments, Staging};
 use crate::data_dir::DataDir;
 use crate::escape::shell_word;

@@ -5,10 +5,10 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use crate::backup::chown_tree;
-use crate::board::access::{self, UNUSABLE, check_value, unit_text};
-use crate::board::folder;
-use crate::board::mounts::{Mount, Mounts};
-use crate::board::service::{DEFAULT_DATA_DIR, DISK_VARIABLES, Service};
+use crate::board::machine::access::{self, UNUSABLE, check_value, unit_text};
+use crate::board::machine::folder;
+use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::service::{DEFAULT_DATA_DIR, DISK_VARIABLES, Service};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::escape::shell_word;

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use crate::board::store::{Store, Summary};
+use crate::board::machine::store::{Store, Summary};
 
 /// The operator's choice between two stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ fn is_continued_by(store: &Summary, other: &Store) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::board::store::Usage;
+    use crate::board::machine::store::Usage;
     use crate::pb::etcdserverpb::Member;
 
     const KINDS: [&str; 7] = ["missing", "unused", "used", "other", "member", "later member", "damaged"];

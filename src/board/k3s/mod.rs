@@ -1,35 +1,11 @@
-//! The model of this board's k3s, which every command and the status use.
+//! The `k3s` commands.
 //!
 //! ```text
-//! config.rs        reads k3s's settings
-//! installation.rs  its role, its unit and its tokens
-//! datastore.rs     the datastore that it selects
-//! token.rs         whether its token and CAs fit the store
-//! facts.rs         gathers all of that, and what the store holds
-//! state.rs         the table from the facts to a state and a next step
-//! report.rs        shows that state
-//! drop_in.rs       the files in which Bramble selects a datastore
-//! elections.rs     the leader election settings of a sole server
-//! follow.rs        gives k3s the service's new endpoints and certificates
-//! record.rs        the version and flags that backups carry
-//! snapshots.rs     translates the settings of k3s's etcd snapshots
-//! journal.rs       the record of an unfinished `k3s switch` or `k3s leave`
-//! handover.rs      the same for several servers
+//! model/    the state of this board's k3s, which every command and the status use
+//! single/   `switch` and `leave` for one server
+//! several/  the same for several servers, and `step`
 //! ```
 
-pub mod config;
-pub mod datastore;
-pub mod drop_in;
-pub mod elections;
-pub mod facts;
-mod follow;
-pub mod handover;
-pub mod installation;
-pub mod journal;
-pub mod record;
-pub mod report;
-pub mod snapshots;
-pub mod state;
-pub mod token;
-
-pub use follow::{follow, follow_loopback_tls};
+pub mod model;
+pub mod several;
+pub mod single;

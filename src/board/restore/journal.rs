@@ -14,7 +14,7 @@ use std::path::Path;
 
 use super::arguments::Request;
 use crate::backup::{BackupFile, Source};
-use crate::board::folder;
+use crate::board::machine::folder;
 use crate::pending_file::sync_dir;
 use crate::server::DatedRevision;
 use crate::terminal::Exit;

@@ -29,7 +29,7 @@ mod source;
 mod text;
 
 use super::backup::Resumption;
-use super::service::Service;
+use super::machine::service::Service;
 use crate::backup::{BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Consent, Exit, confirm};
@@ -79,7 +79,7 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
         checked => checked?,
     }
     let Some(plan) = Plan::make(&source, timeline, &present, &ledger, request, service, reader)? else {
-        super::k3s::report::print_problem();
+        crate::board::k3s::model::report::print_problem();
         return Ok(());
     };
     Staging::check_replaceable(&service.config.data_dir)?;

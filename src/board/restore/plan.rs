@@ -12,7 +12,7 @@ use crate::backup::{
     Answer, Asker, At, Attachments, BackupFile, Chain, Contents, Destination, Ledger, MemberState, Selection, Source, Stop,
     Timeline,
 };
-use crate::board::service::Service;
+use crate::board::machine::service::Service;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::escape::shell_word;

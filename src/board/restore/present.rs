@@ -5,7 +5,7 @@ use std::path::Path;
 use super::journal;
 use super::source::Reader;
 use crate::backup::{Contents, Ledger, OpenError, Source};
-use crate::board::store::{Store, Summary};
+use crate::board::machine::store::{Store, Summary};
 use crate::config::Config;
 use crate::server::offline::Salvage;
 use crate::terminal::Exit;

@@ -3,7 +3,7 @@
 use super::journal::Journal;
 use super::plan::Plan;
 use super::present::Present;
-use crate::board::service::Service;
+use crate::board::machine::service::Service;
 use crate::data_dir::DataDir;
 use crate::host::unix_time;
 use crate::server::{DatedRevision, REVISION_LIMIT_32_BIT};

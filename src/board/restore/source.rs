@@ -9,7 +9,7 @@ use crate::backup::{
     Source, Timeline, salvage_with_backup,
 };
 use crate::board::backup::{environment, readable_destination};
-use crate::board::service::Service;
+use crate::board::machine::service::Service;
 use crate::config::lossless;
 use crate::data_dir::DataDir;
 use crate::error::Fault;

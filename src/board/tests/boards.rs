@@ -1,15 +1,14 @@
 //! A model of five boards. The product's planners make every decision, and the model only carries them out.
 
-use crate::board::admin::facts::{Card, Machine, MemberView};
-use crate::board::admin::plan::Install;
-use crate::board::cluster::install_plan::{Action, Facts, Folder, Question};
-use crate::board::cluster::recover::check_quorum_is_lost;
-use crate::board::cluster::rejoin::{self, Fate};
-use crate::board::members::membership::{ClusterView, Others, Step, admission_step};
-use crate::board::members::probe::{Probe, Target};
-use crate::board::pki::roster::{Board, CLIENT_PORT, PEER_PORT};
-use crate::board::store::Usage;
-use crate::board::store::{Store, Summary};
+use crate::board::cluster::coordinator::facts::{Card, Machine, MemberView};
+use crate::board::cluster::coordinator::plan::Install;
+use crate::board::cluster::member::install_plan::{Action, Facts, Folder, Question};
+use crate::board::cluster::member::recover::check_quorum_is_lost;
+use crate::board::cluster::member::rejoin::{self, Fate};
+use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, PEER_PORT};
+use crate::board::machine::store::{Store, Summary, Usage};
+use crate::board::remote::membership::{ClusterView, Others, Step, admission_step};
+use crate::board::remote::probe::{Probe, Target};
 use crate::pb::etcdserverpb::Member;
 
 pub const COUNT: usize = 5;

@@ -7,13 +7,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::board::k3s::datastore::Datastore;
-use crate::board::k3s::facts::{Facts, StoreFacts, StoreKind};
-use crate::board::k3s::installation::{Activity, Role};
-use crate::board::k3s::journal::Command;
-use crate::board::k3s::state::{self, LEAVE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH, State};
-use crate::board::k3s::token::{Fit, Token, Tokens};
-use crate::board::switch::plan::{self, Choice, Leave, Switch};
+use crate::board::k3s::model::datastore::Datastore;
+use crate::board::k3s::model::facts::{Facts, StoreFacts, StoreKind};
+use crate::board::k3s::model::installation::{Activity, Role};
+use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::state::{self, LEAVE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH, State};
+use crate::board::k3s::model::token::{Fit, Token, Tokens};
+use crate::board::k3s::single::plan::{self, Choice, Leave, Switch};
 use crate::host::sim::SimRandom;
 
 const EVENTS: usize = 25;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::boards::{Boards, COUNT, number};
-use crate::board::admin::facts::{Directory, Survey};
-use crate::board::admin::plan::{Command, Plan, plan};
-use crate::board::admin::survey::explore;
-use crate::board::cluster::install_plan::Folder;
-use crate::board::pki::client_folder::folder_name;
+use crate::board::cluster::coordinator::facts::{Directory, Survey};
+use crate::board::cluster::coordinator::plan::{Command, Plan, plan};
+use crate::board::cluster::coordinator::survey::explore;
+use crate::board::cluster::member::install_plan::Folder;
+use crate::board::cluster::pki::client_folder::folder_name;
 use crate::net::tls::key_list::Fingerprint;
 
 #[derive(Clone, Default)]

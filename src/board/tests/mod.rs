@@ -12,7 +12,7 @@ mod k3s;
 mod laptop;
 mod servers;
 
-use super::admin::plan::Command;
+use super::cluster::coordinator::plan::Command;
 use crate::host::sim::{self, SimRandom};
 use boards::{Boards, COUNT, number};
 use laptop::{Laptop, Run, WHOLE};

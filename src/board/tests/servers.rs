@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::board::k3s::handover::{Handover, LogEnd, Stage};
-use crate::board::k3s::journal::Command;
-use crate::board::servers::plan;
-use crate::board::servers::protocol::{Report, Server, Step};
+use crate::board::k3s::model::handover::{Handover, LogEnd, Stage};
+use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::several::plan;
+use crate::board::k3s::several::protocol::{Report, Server, Step};
 use crate::host::sim::{self, SimRandom};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];

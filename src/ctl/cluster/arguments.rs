@@ -2,12 +2,12 @@
 
 use argh::{ArgsInfo, FromArgs};
 
-use crate::board::admin;
-use crate::board::admin::plan::Command;
-use crate::board::admin::ssh::Ssh;
-use crate::board::admin::workspace::Options;
-use crate::board::pki::roster::{Board, parse_address};
-use crate::board::servers::grow;
+use crate::board::cluster::coordinator;
+use crate::board::cluster::coordinator::plan::Command;
+use crate::board::cluster::coordinator::workspace::Options;
+use crate::board::cluster::pki::roster::{Board, parse_address};
+use crate::board::k3s::several::grow;
+use crate::board::remote::ssh::Ssh;
 use crate::config::lossless;
 use crate::ctl::Exit;
 
@@ -178,7 +178,7 @@ impl Client {
 }
 
 fn run(command: &Command, options: &Options) -> Result<(), Exit> {
-    let boards = admin::run(command, options)?;
+    let boards = coordinator::run(command, options)?;
     if let Command::Init(new) | Command::Add(new) = command {
         grow::invite(&boards, &Vec::from_iter(new.iter().map(|board| board.name.as_str())), &options.ssh);
     }

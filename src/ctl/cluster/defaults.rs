@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::board::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
-use crate::board::service::tuning::Tuning;
+use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
+use crate::board::machine::service::tuning::Tuning;
 use crate::config::LOOPBACK_TLS_DIR;
 use crate::ctl::flags::CommandLine;
 

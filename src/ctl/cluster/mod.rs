@@ -10,10 +10,10 @@ use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
 use super::status::Status;
-use crate::board::admin::clients;
-use crate::board::admin::plan::Command;
-use crate::board::cluster::{install, recover, rejoin};
-use crate::board::pki::roster::Board;
+use crate::board::cluster::coordinator::clients;
+use crate::board::cluster::coordinator::plan::Command;
+use crate::board::cluster::member::{install, recover, rejoin};
+use crate::board::cluster::pki::roster::Board;
 use crate::config::lossless;
 use arguments::{Add, Client, Init, Move, NewCa, Remove, Renew, Replace, Revoke, Sync, parse_addresses, parse_boards};
 

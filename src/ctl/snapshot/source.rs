@@ -8,7 +8,7 @@ use crate::backup::{
     restore_opened, scratch_dir,
 };
 use crate::board::backup::readable_destination;
-use crate::board::service::Service;
+use crate::board::machine::service::Service;
 use crate::config::value::Form;
 use crate::config::{Config, lossless};
 use crate::ctl::Exit;

@@ -15,7 +15,7 @@ use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
 use super::session::{Session, names_endpoints};
-use crate::board::service::Unit;
+use crate::board::machine::service::Unit;
 use crate::client::{Failure, block_on, timeout_after};
 use crate::escape;
 use connection::ConnectionFlags;
@@ -77,7 +77,7 @@ impl Run for Status {
 /// Lets the page show k3s's state as of now, if this user is root. A stalled disk or server must not hold the page up.
 fn refresh_k3s_report() {
     if rustix::process::geteuid().is_root() {
-        block_on(timeout_after(Some(FIRST_ATTEMPT), smol::unblock(crate::board::k3s::report::publish)));
+        block_on(timeout_after(Some(FIRST_ATTEMPT), smol::unblock(crate::board::k3s::model::report::publish)));
     }
 }
 

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 
 use super::Miss;
 use super::problem::Problem;
-use crate::board::outage::{self, Cause};
-use crate::board::service::{STARTING_STATUS, State, Unit};
+use crate::board::machine::service::{STARTING_STATUS, State, Unit};
+use crate::board::operation::outage::{self, Cause};
 use crate::client::Endpoint;
 use crate::config::is_board_certificate;
 use crate::escape::shell_argument;

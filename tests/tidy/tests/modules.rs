@@ -21,6 +21,9 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("api", &["migrate"]),
 ];
 
+/// Folders that only group modules by subject. The check for cycles treats those modules as siblings of the folder.
+const GROUPS: &[&str] = &["board::cluster", "board::k3s", "board::machine"];
+
 /// For each module, the modules that it uses.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
@@ -158,13 +161,20 @@ fn cyclic_edges(graph: &Graph) -> Vec<String> {
     edges.filter(|(from, to)| reachable(graph, to).contains(*from)).map(|(from, to)| format!("{from} -> {to}")).collect()
 }
 
+/// The submodule of `parent` that `path` is in. Within one of the [`GROUPS`], it has two segments.
+fn submodule(parent: &[String], path: &[String]) -> Option<String> {
+    let rest = path.strip_prefix(parent)?;
+    let is_grouped = GROUPS.contains(&path.get(..=parent.len())?.join("::").as_str());
+    Some(rest.get(..if is_grouped { 2 } else { 1 })?.join("::"))
+}
+
 /// The imports between the direct submodules of `parent`, which is a path such as `ctl::cluster`. An item that `parent`
 /// re-exports counts for the submodule that defines it.
 fn submodule_graph(parent: &str, sources: &[Source]) -> Graph {
     let parent: Vec<String> = parent.split("::").map(str::to_owned).collect();
     let sources: Vec<&Source> = sources.iter().filter(|source| source.module.starts_with(&parent)).collect();
-    let submodules: BTreeSet<&String> = sources.iter().filter_map(|source| source.module.get(parent.len())).collect();
-    let mut owners: BTreeMap<String, String> = submodules.iter().map(|name| ((*name).clone(), (*name).clone())).collect();
+    let submodules: BTreeSet<String> = sources.iter().filter_map(|source| submodule(&parent, &source.module)).collect();
+    let mut owners: BTreeMap<String, String> = submodules.iter().map(|name| (name.clone(), name.clone())).collect();
     let root = sources.iter().find(|source| source.module == parent).expect("the module has a root file");
     for (at, keyword) in root.code.match_indices("use ") {
         let mut paths = Vec::new();
@@ -179,10 +189,10 @@ fn submodule_graph(parent: &str, sources: &[Source]) -> Graph {
     }
     let mut graph = Graph::new();
     for source in &sources {
-        let Some(from) = source.module.get(parent.len()) else { continue };
+        let Some(from) = submodule(&parent, &source.module) else { continue };
         for path in imports(&source.module, &source.code) {
-            if let Some([name, ..]) = path.strip_prefix(&parent[..])
-                && let Some(to) = owners.get(name).filter(|to| *to != from)
+            if let Some(name) = submodule(&parent, &path)
+                && let Some(to) = owners.get(&name).filter(|to| **to != from)
             {
                 graph.entry(from.clone()).or_default().insert(to.clone());
             }

@@ -1,0 +1,141 @@
+//! Questions about the quorum and about the machines at the boards' addresses. Without a survey, every check passes.
+
+use super::{Planner, refusal};
+use crate::board::cluster::coordinator::facts::{Card, Machine};
+use crate::board::cluster::pki::roster::Board;
+use crate::terminal::Exit;
+
+impl<'a> Planner<'a> {
+    /// The machine at a board's address.
+    pub(super) fn machine(&self, board: &Board) -> Option<&'a Machine> {
+        self.survey.get(&board.addresses[0])
+    }
+
+    /// The card of the board `name`, at any address, unless it is revoked.
+    pub(super) fn card(&self, name: &str) -> Option<&'a Card> {
+        self.cards.iter().copied().filter(|card| card.name == name).max_by_key(|card| card.is_running)
+    }
+
+    pub(super) fn is_running(&self, name: &str) -> bool {
+        self.card(name).is_some_and(|card| card.is_running)
+    }
+
+    pub(super) fn is_member(&self, name: &str) -> bool {
+        self.members.iter().any(|member| member.name == name)
+    }
+
+    /// The names of the voters. The roster stands in if no member has a status page.
+    fn voters(&self) -> Vec<&str> {
+        if self.members.is_empty() {
+            let names = self.roster().boards.iter().map(|board| board.name.as_str());
+            return names.filter(|name| !self.plan.directory.vacant.contains(*name)).collect();
+        }
+        self.members.iter().filter(|member| !member.is_learner).map(|member| member.name.as_str()).collect()
+    }
+
+    /// Whether the voters other than `leaving` have a majority of cards for which `counts` holds.
+    pub(super) fn is_majority(&self, leaving: &[String], counts: &dyn Fn(&Card) -> bool) -> bool {
+        let mut voters = self.voters();
+        voters.retain(|name| leaving.iter().all(|left| left != name));
+        2 * voters.iter().filter(|name| self.card(name).is_some_and(counts)).count() > voters.len()
+    }
+
+    /// Whether a majority runs, of the voters other than `leaving`.
+    pub(super) fn has_quorum_without(&self, leaving: &[String]) -> bool {
+        self.is_majority(leaving, &|card| card.is_running)
+    }
+
+    /// Whether the cluster serves now. A voter that ssh cannot reach may still be part of its quorum.
+    pub(super) fn has_quorum(&self) -> bool {
+        self.has_quorum_without(&[])
+            || self.survey.values().filter_map(Machine::card).any(|card| self.plan.directory.owns(card) && card.has_leader())
+    }
+
+    /// Whether a card's member runs, and is not cut off from a leader that others know.
+    pub(super) fn is_connected(&self, card: &Card) -> bool {
+        card.is_running && (card.has_leader() || card.members.is_empty() || !self.members.iter().any(|member| member.is_leader))
+    }
+
+    /// The voters that do not run, as a phrase.
+    pub(super) fn voters_down(&self) -> String {
+        let down: Vec<&str> = self.voters().into_iter().filter(|name| !self.is_running(name)).collect();
+        if down.is_empty() { "no other board votes".into() } else { format!("down: {}", down.join(", ")) }
+    }
+
+    /// Fails unless the members can be changed.
+    pub(super) fn check_has_quorum(&self) -> Result<(), Exit> {
+        if self.cards.is_empty() || self.has_quorum() {
+            return Ok(());
+        }
+        Err(refusal(
+            &format!("the cluster has no quorum ({})", self.voters_down()),
+            "Start those boards. If they are lost for good, run `sudo bramble cluster recover` on one that runs",
+        ))
+    }
+
+    /// Fails if ssh reaches none of the boards other than `excluded`, so that the directory may be outdated.
+    pub(super) fn check_some_are_reachable(&self, excluded: &[String]) -> Result<(), Exit> {
+        let mut boards = self.roster().boards.iter().filter(|board| !excluded.contains(&board.name)).peekable();
+        if self.cards.iter().any(|card| !excluded.contains(&card.name))
+            || boards.peek().is_none()
+            || !boards.all(|board| matches!(self.machine(board), Some(Machine::Unreachable(_))))
+        {
+            return Ok(());
+        }
+        Err(refusal(
+            "none of the cluster's boards can be reached",
+            "Switch them on. If they have new addresses, run `bramble cluster move --ssh` with NAME=ADDRESS for each",
+        ))
+    }
+
+    /// Fails unless the machine at the address of `board` can take its folder.
+    pub(super) fn check_target(&self, board: &Board) -> Result<(), Exit> {
+        let name = &board.name;
+        let address = &board.addresses[0];
+        match self.machine(board) {
+            Some(Machine::Unreachable(why)) => {
+                Err(refusal(&format!("cannot inspect {name}: {why}"), "Correct that, and run this again"))
+            }
+            Some(Machine::Installed(card)) if !self.plan.directory.owns(card) && card.is_running => Err(refusal(
+                &format!("{address} runs a member of a cluster with another CA"),
+                &format!(
+                    "If that cluster's directory is lost, run `bramble cluster new-ca {address} --ssh`. To take the board out of it, \
+                     run `sudo systemctl stop bramble` there"
+                ),
+            )),
+            Some(Machine::Installed(card))
+                if card.name != *name && self.plan.directory.owns(card) && self.roster().get(&card.name).is_some() =>
+            {
+                Err(refusal(&format!("{address} is the board {}, not {name}", card.name), "Check the address"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Asks before boards with a quorum take a new CA, during which the two halves refuse each other.
+    pub(super) fn check_ca_change(&mut self, is_intended: bool) -> Result<(), Exit> {
+        let has_old_ca = |card: &Card| self.plan.directory.ca.as_ref() != Some(&card.ca);
+        if let Some(card) = self.cards.iter().find(|card| has_old_ca(card) && !card.can_change_ca) {
+            return Err(refusal(&format!("the release on {} cannot change its CA", card.name), "Upgrade Bramble there"));
+        }
+        let Some(card) = self.cards.iter().find(|card| has_old_ca(card) && self.roster().get(&card.name).is_some()) else {
+            return Ok(());
+        };
+        if self.is_majority(&[], &|card| card.is_running && !has_old_ca(card)) {
+            return Ok(());
+        }
+        if !is_intended {
+            return Err(refusal(&format!("{} still has the former CA", card.name), "Run `bramble cluster sync --ssh` first"));
+        }
+        if self.has_quorum() && !self.is_majority(&[], &|_| true) {
+            return Err(refusal(
+                &format!("a majority must take the new CA ({})", self.voters_down()),
+                "Make those boards reachable",
+            ));
+        }
+        self.note("Each member restarts with its store. The cluster pauses until a majority has the new CA.");
+        self.note("All earlier certificates stop working. Give each application a new folder with `bramble cluster client`.");
+        self.plan.question = Some("Replace the CA?");
+        Ok(())
+    }
+}

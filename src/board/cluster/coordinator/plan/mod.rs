@@ -1,0 +1,182 @@
+//! Derives a command's plan from the directory and the survey. This module does no I/O.
+//!
+//! ```text
+//! reconcile.rs  updates the directory from the boards
+//! checks.rs     the quorum, and the machines at the boards' addresses
+//! installs.rs   which boards get their folders, and in which order
+//! setup.rs      `init`, `new-ca`, `sync` and `renew`
+//! roster.rs     `add`, `replace`, `move` and `remove`
+//! revoke.rs     `revoke`
+//! ```
+
+mod checks;
+mod installs;
+mod reconcile;
+mod revoke;
+mod roster;
+mod setup;
+
+use super::facts::{Card, Directory, MemberView, Survey};
+use crate::board::cluster::pki::roster::{Board, Roster};
+use crate::terminal::Exit;
+
+/// A command with its arguments.
+#[derive(Clone, Debug)]
+pub enum Command {
+    Init(Vec<Board>),
+    /// Has addresses at which to find the cluster.
+    NewCa(Vec<String>),
+    /// Has such addresses too, beyond the directory's.
+    Sync(Vec<String>),
+    Renew,
+    Add(Vec<Board>),
+    Replace {
+        dead: String,
+        successor: Option<Board>,
+        revokes: bool,
+    },
+    Move(Vec<Board>),
+    Remove(Vec<String>),
+    Revoke {
+        name: String,
+        keeps_card: bool,
+    },
+}
+
+/// Everything that a command is going to do.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// The new contents of the directory.
+    pub directory: Directory,
+    /// The folders that get new certificates.
+    pub renewed: Vec<String>,
+    pub installs: Vec<Install>,
+    /// The removed boards, whose service is disabled last.
+    pub disabled: Vec<Board>,
+    /// Sentences for the operator.
+    pub notes: Vec<String>,
+    /// The question that the operator must answer with yes first.
+    pub question: Option<&'static str>,
+    /// The members that need a folder and get none, each as a phrase with its remedy.
+    pub gaps: Vec<String>,
+    /// Whether a gap fails the command, after its installs.
+    pub must_reach_all: bool,
+    /// How to continue after a failed install, as a phrase.
+    pub retry: &'static str,
+}
+
+/// Copies a board's folder to it, and runs `cluster install` with these flags.
+#[derive(Debug)]
+pub struct Install {
+    pub board: Board,
+    pub new_cluster: bool,
+    pub no_wait: bool,
+    pub remove: Vec<String>,
+    /// Whether the operator has named the board as a new member, so that `--yes` applies to its old store.
+    pub is_new: bool,
+    pub on_failure: OnFailure,
+}
+
+/// The effect of a failed install.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnFailure {
+    Stop,
+    /// The command fails, after the other installs of this kind. A board that is down leaves no other unprotected.
+    Continue,
+    /// The command has reached its goal, and only warns.
+    Warn,
+}
+
+/// A plan in the making.
+struct Planner<'a> {
+    survey: &'a Survey,
+    /// The cluster's cards whose keys are valid.
+    cards: Vec<&'a Card>,
+    /// The member list of one of them, preferably one with a leader. Empty if none tells.
+    members: &'a [MemberView],
+    plan: Plan,
+}
+
+/// Plans `command`. An error is a refusal.
+pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result<Plan, Exit> {
+    let plan = Plan { directory: directory.clone(), retry: "run this command again", ..Plan::default() };
+    let mut planner = Planner { survey, cards: Vec::new(), members: &[], plan };
+    if let Command::NewCa(addresses) = command {
+        planner.retire_ca(addresses)?;
+    }
+    planner.reconcile(command)?;
+    // A board at a new address cannot get the new CA without `move`.
+    planner.check_ca_change(matches!(command, Command::NewCa(_) | Command::Sync(_) | Command::Move(_)))?;
+    let had_quorum = planner.has_quorum();
+    match command {
+        Command::Init(boards) => planner.init(boards)?,
+        Command::NewCa(_) | Command::Sync(_) => planner.sync()?,
+        Command::Renew => planner.renew()?,
+        Command::Add(boards) => planner.add(boards)?,
+        Command::Replace { dead, successor, revokes } => planner.replace(dead, successor.as_ref(), *revokes)?,
+        Command::Move(boards) => planner.move_boards(boards)?,
+        Command::Remove(names) => planner.remove(names)?,
+        Command::Revoke { name, keeps_card } => planner.revoke(name, *keeps_card)?,
+    }
+    planner.ask_if_revocations_end_the_quorum(had_quorum);
+    planner.report_unlisted_members();
+    Ok(planner.plan)
+}
+
+impl Command {
+    /// The addresses at which the survey starts.
+    pub fn addresses(&self, directory: &Directory) -> Vec<String> {
+        let mut boards: Vec<&Board> = directory.record.roster.boards.iter().collect();
+        let mut addresses = Vec::new();
+        match self {
+            Command::Init(named) | Command::Add(named) | Command::Move(named) => {
+                boards.retain(|board| named.iter().all(|new| new.name != board.name));
+                boards.extend(named);
+            }
+            Command::Replace { successor, .. } => boards.extend(successor),
+            Command::NewCa(given) | Command::Sync(given) => addresses.clone_from(given),
+            Command::Renew | Command::Remove(_) | Command::Revoke { .. } => {}
+        }
+        addresses.extend(boards.into_iter().map(|board| board.addresses[0].clone()));
+        addresses
+    }
+}
+
+impl Plan {
+    /// Calls `install`, which returns whether it has succeeded, for each step that is due. Returns the steps that remain.
+    pub fn run(&self, install: &mut dyn FnMut(&Install) -> bool) -> Vec<&Install> {
+        let mut remaining: Vec<&Install> = Vec::new();
+        for step in &self.installs {
+            let blocks = |earlier: &&Install| earlier.on_failure == OnFailure::Stop || earlier.on_failure != step.on_failure;
+            if remaining.iter().any(blocks) || !install(step) {
+                remaining.push(step);
+            }
+        }
+        remaining
+    }
+}
+
+impl Planner<'_> {
+    fn roster(&self) -> &Roster {
+        &self.plan.directory.record.roster
+    }
+
+    fn note(&mut self, text: impl Into<String>) {
+        self.plan.notes.push(text.into());
+    }
+
+    /// Makes all earlier folders outdated, also for release 0.3.0.
+    fn raise_generation(&mut self) {
+        let generation = &mut self.plan.directory.record.generation;
+        *generation = generation.saturating_add(1);
+    }
+
+    fn unknown_board(&self, name: &str) -> Exit {
+        let names = self.roster().join(", ", &|board| board.name.clone());
+        Exit::bad_args(format!("there is no board named {}: the boards are {names}", name.escape_debug()))
+    }
+}
+
+fn refusal(problem: &str, remedy: &str) -> Exit {
+    Exit::error(format!("{problem}. Nothing was changed. {remedy}"))
+}

@@ -1,0 +1,82 @@
+//! Updates the directory from the boards, so that an old copy of it undoes nothing.
+
+use super::{Command, Planner, refusal};
+use crate::board::cluster::coordinator::facts::{Card, Machine};
+use crate::board::cluster::pki::record::Record;
+use crate::terminal::Exit;
+
+impl<'a> Planner<'a> {
+    /// Selects the cards to trust, and merges their records into the directory's.
+    pub(super) fn reconcile(&mut self, command: &Command) -> Result<(), Exit> {
+        let directory = &self.plan.directory;
+        let mut cards: Vec<&Card> = self.survey.values().filter_map(Machine::card).collect();
+        cards.retain(|card| !card.is_revoked_by(&directory.record));
+        // A card that is being revoked may be in a thief's hands.
+        let is_witness = |card: &&Card| match command {
+            Command::Revoke { name, keeps_card: false } | Command::Replace { dead: name, revokes: true, .. } => {
+                card.name != *name
+            }
+            _ => true,
+        };
+        let revokes_ca = |card: &Card| directory.ca.as_ref().is_some_and(|ca| card.record.revoked.contains(ca));
+        if let Some(card) = cards.iter().copied().filter(is_witness).find(|card| revokes_ca(card)) {
+            return Err(refusal(
+                &format!("{} has a newer CA than this directory", card.name),
+                "Use the directory from `bramble cluster new-ca`",
+            ));
+        }
+        cards.retain(|card| directory.owns(card));
+        let is_valid = |card: &&Card| !cards.iter().copied().filter(is_witness).any(|other| card.is_revoked_by(&other.record));
+        self.cards = cards.iter().copied().filter(is_valid).collect();
+        let witnesses: Vec<&Card> = self.cards.iter().copied().filter(is_witness).collect();
+        let view = witnesses
+            .iter()
+            .copied()
+            .max_by_key(|card| (card.has_leader(), !card.members.is_empty(), card.record.history.0.len()));
+        self.members = view.map_or(&[], |card| &card.members);
+        let leaving = if let Command::Remove(names) = command { &names[..] } else { &[] };
+        self.merge(&witnesses, leaving);
+        Ok(())
+    }
+
+    fn merge(&mut self, witnesses: &[&'a Card], leaving: &[String]) {
+        let records: Vec<&Record> = witnesses.iter().map(|card| &card.record).collect();
+        let record = &mut self.plan.directory.record;
+        let known_revocations = record.revoked.0.len();
+        let is_outdated = record.merge(&records) || record.revoked.0.len() > known_revocations;
+        // Release 0.3.0 gave the boards no list of issued keys.
+        for card in &self.cards {
+            for key in &card.keys {
+                record.issued.0.entry(key.clone()).or_insert_with(|| card.name.clone());
+            }
+        }
+        // Without a leader, the member list may be from before a removal.
+        let is_current = self.members.iter().any(|member| member.is_leader);
+        for name in self.members.iter().map(|member| &member.name).filter(|name| is_current && !leaving.contains(name)) {
+            if self.plan.directory.record.keep_member(name, &records) {
+                self.note(format!("{name} is a member of the running cluster, so it stays one of the boards."));
+                self.plan.renewed.push(name.clone());
+            }
+        }
+        if !is_outdated {
+            return;
+        }
+        if self.plan.directory.ca.is_some() {
+            self.note("The directory is older than the boards, so it takes their list of boards and their revoked keys.");
+        }
+        for board in self.roster().boards.clone() {
+            // Its certificate may be for other addresses, or from before a renewal.
+            self.plan.renewed.push(board.name.clone());
+            let has_card = self.card(&board.name).is_some();
+            let directory = &mut self.plan.directory;
+            if has_card {
+                directory.vacant.remove(&board.name);
+            } else if board.replaces.contains(&board.name)
+                && !directory.record.revoked.owned_by(&board.name).0.is_empty()
+                && self.members.iter().all(|member| member.name != board.name)
+            {
+                directory.vacant.insert(board.name);
+            }
+        }
+    }
+}

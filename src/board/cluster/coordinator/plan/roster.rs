@@ -1,0 +1,194 @@
+//! The commands that change the roster: `add`, `replace`, `move` and `remove`.
+
+use super::{OnFailure, Planner, refusal};
+use crate::board::cluster::pki::roster::{Board, Roster};
+use crate::terminal::Exit;
+
+impl Planner<'_> {
+    /// Adds boards. One that the roster already lists with the same addresses gets new certificates.
+    pub(super) fn add(&mut self, boards: &[Board]) -> Result<(), Exit> {
+        self.check_some_are_reachable(&[])?;
+        self.check_has_quorum()?;
+        for board in boards {
+            if self.roster().get(&board.name).is_none_or(|known| known.addresses != board.addresses) {
+                self.push(board.clone())?;
+            }
+            self.check_target(board)?;
+            self.join(board);
+        }
+        self.update_others(&names(boards), true);
+        Ok(())
+    }
+
+    /// Gives the place of the board `dead` to `successor`, or to a board with the same name and addresses.
+    pub(super) fn replace(&mut self, dead: &str, successor: Option<&Board>, revokes: bool) -> Result<(), Exit> {
+        let leaving = [dead.to_owned()];
+        self.check_some_are_reachable(&leaving)?;
+        if !revokes {
+            self.check_has_quorum()?;
+        }
+        let board = self.give_place(dead, successor)?;
+        let joined = [board.name.clone()];
+        if revokes {
+            // The revocation is urgent, so it does not wait for the new card.
+            self.revoke_card(dead)?;
+            self.install_others(&joined, &leaving, OnFailure::Continue);
+            self.join(&board);
+            // A second revocation would hit the keys that the new card may already have.
+            self.plan.retry = "run this command again without --revoke";
+            return Ok(());
+        }
+        self.check_target(&board)?;
+        let is_rerun =
+            self.machine(&board).and_then(|machine| machine.card()).is_some_and(|card| card.name == dead && board.name == dead);
+        if self.is_running(dead) && !is_rerun {
+            return Err(refusal(&format!("{dead} is still running, and only a dead member is replaced"), "Stop it first"));
+        }
+        if !self.plan.directory.vacant.contains(dead) {
+            self.note(
+                "This revokes no keys. If the old card has valid ones, and may leave your hands, run this again with --revoke.",
+            );
+        }
+        self.join(&board);
+        self.update_others(&joined, successor.is_some());
+        Ok(())
+    }
+
+    /// Gives boards new addresses. They keep their keys.
+    pub(super) fn move_boards(&mut self, boards: &[Board]) -> Result<(), Exit> {
+        let mut moved = Roster::default();
+        boards.iter().try_for_each(|board| moved.push(board.clone())).map_err(Exit::bad_args)?;
+        if let Some(unknown) = boards.iter().find(|board| self.roster().get(&board.name).is_none()) {
+            return Err(self.unknown_board(&unknown.name));
+        }
+        // Only the resulting addresses must be distinct, so boards can swap theirs.
+        let roster = &mut self.plan.directory.record.roster;
+        for old in std::mem::take(&mut roster.boards) {
+            let addresses = moved.get(&old.name).unwrap_or(&old).addresses.clone();
+            roster.push(Board { addresses, ..old }).map_err(Exit::bad_args)?;
+        }
+        boards
+            .iter()
+            .filter(|board| !self.plan.directory.vacant.contains(&board.name))
+            .try_for_each(|board| self.check_target(board))?;
+        self.raise_generation();
+        self.plan.renewed.extend(names(boards));
+        self.note("k3s on the boards follows by itself. Afterwards, give all other clients the new endpoints.");
+        self.install_others(&[], &[], OnFailure::Stop);
+        // A moved board is cut off until it has its folder.
+        self.plan.installs.sort_by_key(|install| moved.get(&install.board.name).is_none());
+        self.wait_only_for_the_last();
+        Ok(())
+    }
+
+    /// Takes boards out of the roster, and their members out of the cluster. A board that has left the roster can be named again.
+    pub(super) fn remove(&mut self, names: &[String]) -> Result<(), Exit> {
+        let directory = &self.plan.directory;
+        if let Some(unknown) =
+            names.iter().find(|name| !(directory.knows_board(name) || Board::is_name(name) && self.is_member(name)))
+        {
+            return Err(self.unknown_board(unknown));
+        }
+        if self.roster().boards.iter().all(|board| names.contains(&board.name) || directory.vacant.contains(&board.name)) {
+            return Err(Exit::error(
+                "no running board would remain. To shut the cluster down, stop bramble.service on each board",
+            ));
+        }
+        let entry =
+            |name: &String| self.roster().boards.iter().chain(&directory.folders).find(|board| board.name == *name).cloned();
+        let removed: Vec<Board> = names.iter().filter_map(entry).collect();
+        // A removed board may never have removed the members that it was to replace.
+        let replaced = removed.iter().flat_map(|board| &board.replaces).filter(|name| self.roster().get(name).is_none());
+        let mut leaving: Vec<String> = names.iter().chain(replaced).cloned().collect();
+        // Removing a dead member first never costs the quorum.
+        leaving.sort_by_key(|name| (self.is_running(name), name.clone()));
+        leaving.dedup();
+        self.check_some_are_reachable(names)?;
+        self.check_has_quorum()?;
+        if !self.cards.is_empty() && !self.has_quorum_without(&leaving) {
+            let problem =
+                format!("without {}, the other members would have no quorum ({})", names.join(" and "), self.voters_down());
+            return Err(refusal(&problem, "Start or remove those boards first"));
+        }
+        self.plan.directory.record.roster.boards.retain(|board| !names.contains(&board.name));
+        self.keep_a_founder();
+        self.raise_generation();
+        if self.roster().boards.len() == 2 {
+            self.note("Two boards remain, and tolerate no failure.");
+        }
+        self.install_others(&[], &leaving, OnFailure::Stop);
+        for board in removed {
+            self.disable(board);
+        }
+        Ok(())
+    }
+
+    /// Puts `successor`, or a board with the same name and addresses, in the place of `dead`. Returns that board.
+    pub(super) fn give_place(&mut self, dead: &str, successor: Option<&Board>) -> Result<Board, Exit> {
+        // An earlier run may already have put the successor in the roster.
+        let is_successor =
+            |board: &Board| successor.is_some_and(|new| new.name == board.name) && board.replaces.iter().any(|name| name == dead);
+        let Some(at) = self.roster().boards.iter().position(|board| board.name == dead || is_successor(board)) else {
+            return Err(self.unknown_board(dead));
+        };
+        let old = self.plan.directory.record.roster.boards.remove(at);
+        // The old board may never have removed the members that it was to replace.
+        let mut board = Board { is_founder: false, replaces: old.replaces.clone(), ..successor.cloned().unwrap_or(old) };
+        if !board.replaces.iter().any(|name| name == dead) {
+            board.replaces.push(dead.to_owned());
+        }
+        if self.roster().boards.is_empty() {
+            return Err(refusal(
+                &format!("{dead} is the only board, so no other has its data"),
+                "Run `sudo bramble restore` on the new board, and then `bramble cluster sync --ssh` here",
+            ));
+        }
+        self.push(board.clone())?;
+        Ok(board)
+    }
+
+    /// Makes the first board the founder if there is none. In release 0.3.0, only a founder can bring in a restored store.
+    pub(super) fn keep_a_founder(&mut self) {
+        let boards = &mut self.plan.directory.record.roster.boards;
+        if !boards.iter().any(|board| board.is_founder) {
+            boards[0].is_founder = true;
+        }
+    }
+
+    /// Appends a board. Its name stands for a live member from now on, so no other board may remove that member.
+    fn push(&mut self, board: Board) -> Result<(), Exit> {
+        if self.plan.directory.knows_client(&board.name) {
+            return Err(Exit::bad_args(format!("{} is the name of a client: give the board another name", board.name)));
+        }
+        let roster = &mut self.plan.directory.record.roster;
+        for other in &mut roster.boards {
+            other.replaces.retain(|dead| *dead != board.name);
+        }
+        roster.push(board).map_err(Exit::bad_args)
+    }
+
+    /// Gives a new card its certificates and its folder.
+    fn join(&mut self, board: &Board) {
+        self.plan.directory.vacant.remove(&board.name);
+        self.plan.renewed.push(board.name.clone());
+        self.install(board).is_new = true;
+    }
+
+    /// Disables the service of a removed board, unless its card is revoked or another board has its address.
+    fn disable(&mut self, board: Board) {
+        let name = &board.name;
+        if self.plan.directory.vacant.contains(name) {
+            return;
+        }
+        self.note(format!(
+            "{name} keeps its store and its keys. Before its card leaves your hands, run `bramble cluster revoke {name} --ssh`."
+        ));
+        if self.roster().boards.iter().all(|other| !other.addresses.contains(&board.addresses[0])) {
+            self.plan.disabled.push(board);
+        }
+    }
+}
+
+fn names(boards: &[Board]) -> Vec<String> {
+    boards.iter().map(|board| board.name.clone()).collect()
+}

@@ -1,0 +1,132 @@
+//! The commands that install every board's folder: `init`, `new-ca`, `sync` and `renew`.
+
+use super::{OnFailure, Planner, refusal};
+use crate::board::cluster::coordinator::facts::{Card, Machine};
+use crate::board::cluster::pki::client_folder::folder_name;
+use crate::board::cluster::pki::roster::{Board, Roster};
+use crate::terminal::Exit;
+
+/// The owner of a replaced CA's key in the list of revoked keys. No folder has this name.
+const FORMER_CA: &str = "former_ca";
+
+impl Planner<'_> {
+    /// Creates the roster. Given the same boards again, it only repeats the installs.
+    pub(super) fn init(&mut self, boards: &[Board]) -> Result<(), Exit> {
+        let mut roster = Roster::default();
+        boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(Exit::bad_args)?;
+        let existing = &self.roster().boards;
+        if !existing.is_empty()
+            && !existing.iter().map(|board| Board { is_founder: false, ..board.clone() }).eq(boards.iter().cloned())
+        {
+            return Err(Exit::error(
+                "the directory has other boards, and init overwrites nothing: choose another --out, or grow its cluster with \
+                 `bramble cluster add`",
+            ));
+        }
+        if existing.is_empty() {
+            roster.boards[0].is_founder = true;
+            self.plan.directory.record.roster = roster;
+        }
+        boards.iter().try_for_each(|board| self.check_target(board))?;
+        self.install_others(&[], &[], OnFailure::Stop);
+        self.choose_founder()?;
+        // No cluster can exist yet for a CA that is seconds old.
+        if let Some(first) = self.plan.installs.first_mut() {
+            first.new_cluster |= self.plan.directory.ca.is_none() && !self.survey.is_empty();
+        }
+        Ok(())
+    }
+
+    /// Makes a directory without a CA the successor of the CA of the board at one of `addresses`.
+    pub(super) fn retire_ca(&mut self, addresses: &[String]) -> Result<(), Exit> {
+        let Some(seed) = addresses.iter().find_map(|address| self.survey.get(address)?.card()) else {
+            return Err(refusal("new-ca has found no board of a cluster", "Name the address of one, and add --ssh"));
+        };
+        let directory = &mut self.plan.directory;
+        if directory.ca.is_some() {
+            let is_rerun = directory.owns(seed) && !directory.record.revoked.owned_by(FORMER_CA).0.is_empty();
+            if !is_rerun {
+                return Err(refusal("the directory already has a CA", "To replace it, move the directory away first"));
+            }
+            self.note("The directory already has a new CA, which stays. For yet another, move the directory away first.");
+            return Ok(());
+        }
+        // An interrupted change, whose directory is lost too, has left two CAs.
+        let is_related =
+            |card: &&Card| card.ca == seed.ca || seed.record.revoked.contains(&card.ca) || card.record.revoked.contains(&seed.ca);
+        for card in self.survey.values().filter_map(Machine::card).filter(is_related) {
+            directory.record.revoked.0.insert(card.ca.clone(), FORMER_CA.into());
+        }
+        Ok(())
+    }
+
+    /// Installs the present folders.
+    pub(super) fn sync(&mut self) -> Result<(), Exit> {
+        if self.plan.directory.ca.is_none() {
+            if self.cards.is_empty() {
+                return Err(refusal("that board's keys are revoked", "Name another board"));
+            }
+            self.raise_generation();
+        }
+        self.plan.must_reach_all = true;
+        self.install_everywhere(OnFailure::Continue)
+    }
+
+    /// Issues new certificates for all boards and clients.
+    pub(super) fn renew(&mut self) -> Result<(), Exit> {
+        let clients: Vec<String> = self.plan.directory.clients.iter().map(|name| folder_name(name)).collect();
+        if !clients.is_empty() {
+            self.note(format!("Give each application its folder again: {}.", clients.join(", ")));
+        }
+        self.plan.renewed = self.roster().boards.iter().map(|board| board.name.clone()).chain(clients).collect();
+        self.install_everywhere(OnFailure::Stop)
+    }
+
+    fn install_everywhere(&mut self, on_failure: OnFailure) -> Result<(), Exit> {
+        self.check_some_are_reachable(&[])?;
+        // An interrupted revocation may have left its member.
+        let revoked: Vec<String> = self.plan.directory.vacant.iter().filter(|name| self.is_member(name)).cloned().collect();
+        self.install_others(&revoked, &revoked, on_failure);
+        if !self.cards.is_empty() && (self.plan.question.is_some() || !self.has_quorum()) {
+            self.wait_only_for_the_last();
+        }
+        self.choose_founder()
+    }
+
+    /// If no board has a folder yet, lets the one with the data go first and found the cluster.
+    fn choose_founder(&mut self) -> Result<(), Exit> {
+        let keys = |board: &Board| match self.machine(board)? {
+            Machine::Standalone { keys } => Some(*keys),
+            Machine::Installed(card) => (!self.plan.directory.owns(card)).then_some(None),
+            Machine::Unreachable(_) => None,
+        };
+        let Some(counts) = self.plan.installs.iter().map(|install| keys(&install.board)).collect::<Option<Vec<_>>>() else {
+            return Ok(());
+        };
+        let holders: Vec<(usize, u64)> =
+            counts.iter().enumerate().filter_map(|(at, keys)| Some((at, keys.filter(|keys| *keys > 0)?))).collect();
+        if holders.len() > 1 {
+            let list: Vec<String> =
+                holders.iter().map(|(at, keys)| format!("{} has {keys} keys", self.plan.installs[*at].board.name)).collect();
+            return Err(refusal(
+                &format!("several boards have data: {}", list.join(", ")),
+                "Run this without --ssh, and install first on the board whose data is to stay. The others ask before they give up theirs",
+            ));
+        }
+        // A stopped server may have data too.
+        let Some(at) = holders.first().map(|(at, _)| *at).or_else(|| counts.iter().position(Option::is_none)) else {
+            return Ok(());
+        };
+        self.plan.installs[..=at].rotate_right(1);
+        if holders.is_empty() && self.plan.directory.ca.is_some() {
+            return Ok(());
+        }
+        let name = self.plan.installs[0].board.name.clone();
+        for board in &mut self.plan.directory.record.roster.boards {
+            board.is_founder = board.name == name;
+        }
+        self.plan.installs[0].on_failure = OnFailure::Stop;
+        self.note(format!("{name} founds the cluster with its data."));
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! The steps on the boards that complete a command. They are printed, or taken through `--ssh`, in the same order.
+
+use super::plan::{Install, OnFailure, Plan};
+use super::workspace::Options;
+use crate::board::machine::folder::{INSTALLED, ROSTER};
+use crate::escape::shell_word;
+use crate::terminal::Exit;
+
+/// Stops the service of a removed board for good. Its store stays in place.
+const DISABLE: &str = "systemctl disable --now bramble";
+
+/// The steps of a plan.
+pub struct Steps<'a> {
+    pub plan: &'a Plan,
+    pub options: &'a Options,
+}
+
+impl Steps<'_> {
+    /// Says what the steps would do.
+    pub fn describe(&self) {
+        let boards =
+            self.plan.directory.record.roster.join(" ", &|board| format!("{}={}", board.name, board.addresses.join(",")));
+        println_lossy!("The boards would be: {boards}");
+        for install in &self.plan.installs {
+            println_lossy!("Would install: {}{}", install.board.name, self.flags(install));
+        }
+        for board in &self.plan.disabled {
+            println_lossy!("Would disable bramble.service on {}", board.name);
+        }
+        for gap in &self.plan.gaps {
+            println_escaped!("Warning: {gap}.");
+        }
+    }
+
+    /// Takes the steps with `--ssh`, or else prints them.
+    pub fn take(&self) -> Result<(), Exit> {
+        if !self.options.ssh.is_enabled {
+            if !self.plan.installs.is_empty() {
+                println_lossy!(
+                    "Next, with Bramble installed on each board, run these steps in order. With --ssh, this command runs them.\n"
+                );
+                self.print(&self.plan.installs);
+            }
+            return Ok(());
+        }
+        for gap in &self.plan.gaps {
+            println_escaped!("Warning: {gap}.");
+        }
+        self.install()?;
+        for board in &self.plan.disabled {
+            println_lossy!("\nDisabling bramble.service on {}.", board.name);
+            // The address may belong to another machine by now.
+            let is_this_board = format!("grep -qx \"this {}\" {INSTALLED}/{ROSTER}", board.name);
+            if let Err(why) = self.options.ssh.run_as_root_if(&board.addresses[0], &is_this_board, DISABLE) {
+                println_escaped!("Skipping {}: {why}. If it still runs, run `sudo {DISABLE}` there.", board.name);
+            }
+        }
+        if self.plan.must_reach_all && !self.plan.gaps.is_empty() {
+            return Err(Exit::error(format!("some members may still accept revoked keys: {}", self.plan.gaps.join("; "))));
+        }
+        println_lossy!("\nThe folders are installed.");
+        Ok(())
+    }
+
+    fn install(&self) -> Result<(), Exit> {
+        let mut failures = Vec::new();
+        let remaining = self.plan.run(&mut |install| {
+            let name = &install.board.name;
+            let host = &install.board.addresses[0];
+            println_lossy!("\nInstalling the folder of {name} on {host}.");
+            let outcome = self.options.ssh.install(host, &self.options.dir.join(name), &self.flags(install));
+            outcome.map_err(|why| failures.push(format!("cannot install the folder of {name}: {why}"))).is_ok()
+        });
+        if remaining.iter().all(|install| install.on_failure == OnFailure::Warn) {
+            for failure in &failures {
+                println_escaped!("Warning: {failure}. Later, run `bramble cluster sync --ssh`.");
+            }
+            return Ok(());
+        }
+        println_lossy!("\nThese steps remain:\n");
+        self.print(remaining);
+        Err(Exit::error(format!(
+            "{}. Correct the cause, and {}, or run the remaining steps",
+            failures.join("; "),
+            self.plan.retry
+        )))
+    }
+
+    /// The flags of `cluster install`, each after a space. They need no quoting.
+    fn flags(&self, install: &Install) -> String {
+        let switches = [
+            (install.new_cluster, " --new-cluster"),
+            (install.no_wait, " --no-wait"),
+            (install.is_new && self.options.yes, " --yes"),
+        ];
+        let switches = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag.to_owned());
+        switches.chain(install.remove.iter().map(|name| format!(" --remove {name}"))).collect()
+    }
+
+    fn print<'b>(&self, installs: impl IntoIterator<Item = &'b Install>) {
+        let ssh = &self.options.ssh;
+        for install in installs {
+            let name = &install.board.name;
+            let source = shell_word(&self.options.dir.join(name));
+            let target = ssh.scp_target(&install.board.addresses[0]);
+            let login = ssh.login(&install.board.addresses[0]);
+            let flags = self.flags(install);
+            println_escaped!("  scp -r {source} {target} && ssh -t {login} sudo bramble cluster install {name}{flags}");
+        }
+        for board in &self.plan.disabled {
+            println_lossy!("  ssh -t {} sudo {DISABLE}", ssh.login(&board.addresses[0]));
+        }
+    }
+}

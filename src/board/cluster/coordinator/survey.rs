@@ -1,0 +1,124 @@
+//! Inspects the boards through ssh. It reads only public files and the status page, so it needs no sudo, sends no key, and
+//! works with every release.
+
+use serde::Deserialize;
+
+use super::facts::{Card, Directory, Machine, MemberView, Survey};
+use crate::board::cluster::pki::certificates::certified_key;
+use crate::board::cluster::pki::record::Record;
+use crate::board::cluster::pki::roster::parse_address;
+use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, DROP_IN, INSTALLED, MEMBER_CERT};
+use crate::board::machine::service::Unit;
+use crate::board::machine::service::k3s::UNIT_DIRS;
+use crate::board::machine::service::tuning::{DROP_IN as TUNING, TLS_DIRECTIVE};
+use crate::board::remote::ssh::Ssh;
+use crate::config::CLUSTER_RECORD_FILES;
+
+/// Precedes the name of each part of the script's output. Login scripts may print other lines.
+const PART: &str = "\nbramble-part ";
+/// The most addresses that one command inspects.
+const MAX_ADDRESSES: usize = 100;
+
+/// The fields of a status page that a plan needs.
+#[derive(Default, Deserialize)]
+struct Status {
+    keys: Option<u64>,
+    members: Vec<MemberView>,
+}
+
+/// Inspects `addresses`, and those of all boards that the cluster's cards know. One at a time, because ssh may prompt.
+pub fn explore(addresses: Vec<String>, directory: &Directory, inspect: &dyn Fn(&str) -> Machine) -> Survey {
+    let mut survey = Survey::new();
+    let mut pending = std::collections::VecDeque::from(addresses);
+    while let Some(address) = pending.pop_front().filter(|_| survey.len() < MAX_ADDRESSES) {
+        if survey.contains_key(&address) {
+            continue;
+        }
+        let machine = inspect(&address);
+        let is_trusted =
+            |card: &&Card| (directory.ca.is_none() || directory.owns(card)) && !card.is_revoked_by(&directory.record);
+        if let Some(card) = machine.card().filter(is_trusted) {
+            // An older card's roster has only addresses that the boards have left.
+            if !directory.record.covers(&card.record) {
+                pending.extend(card.record.roster.boards.iter().map(|board| board.addresses[0].clone()));
+            }
+            let unlisted = card.members.iter().filter(|member| directory.record.roster.get(&member.name).is_none());
+            pending.extend(unlisted.filter_map(address_of));
+        }
+        survey.insert(address, machine);
+    }
+    survey
+}
+
+/// Inspects one address. Also returns whether it has `k3s.service`.
+pub fn inspect(ssh: &Ssh, address: &str) -> (Machine, bool) {
+    match ssh.output_of(address, &script()) {
+        Ok(output) => (parse(&output), output.contains(&format!("{PART}k3s\n"))),
+        Err(why) => (Machine::Unreachable(why), false),
+    }
+}
+
+/// One line about a machine, which follows its address.
+pub fn describe(machine: &Machine) -> String {
+    match machine {
+        Machine::Unreachable(why) => why.clone(),
+        Machine::Standalone { keys: Some(keys) } => format!("in no cluster, with {keys} keys"),
+        Machine::Standalone { keys: None } => "in no cluster; its server does not tell whether it has data".into(),
+        Machine::Installed(card) => format!("{}, {}", card.name, if card.is_running { "running" } else { "not running" }),
+    }
+}
+
+/// The host of a member's client URL, if it is a valid address of a board.
+fn address_of(member: &MemberView) -> Option<String> {
+    let (host, _) = member.client_urls.first()?.strip_prefix("https://")?.rsplit_once(':')?;
+    parse_address(host.trim_matches(['[', ']'])).ok()
+}
+
+fn script() -> String {
+    let files = CLUSTER_RECORD_FILES.join(" ");
+    let unit_dirs = UNIT_DIRS.join(" ");
+    format!(
+        r#"part() {{ printf '{PART}%s\n' "$1"; }}
+{{
+url=http://127.0.0.1:2379
+if [ -e {DROP_IN} ] || grep -q '^{TLS_DIRECTIVE}' {TUNING}; then
+    url=$(sed -n 's/^ETCD_LISTEN_METRICS_URLS=[^a-z]*\(http:[^,]*[0-9]\).*/\1/p' /etc/default/bramble | tail -n 1)
+fi
+if [ -e {DROP_IN} ]; then
+    for file in {files} {CA_CERT} {MEMBER_CERT} {CLIENT_CERT}; do part $file; cat {INSTALLED}/$file; done
+    part help; bramble cluster --help
+fi
+unit=$(systemctl show bramble --property=LoadState,SubState,StatusText)
+part unit; printf '%s\n' "$unit"
+part status
+case $unit in *SubState=running*) bramble status -w json --endpoints="${{url:-http://127.0.0.1:2381}}" ;; esac
+for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
+part end
+}} </dev/null 2>/dev/null
+"#
+    )
+}
+
+fn parse(output: &str) -> Machine {
+    let part =
+        |name: &str| output.split(PART).skip(1).find_map(|part| part.strip_prefix(name)?.strip_prefix('\n')).unwrap_or_default();
+    let unit = Unit::parse(part("unit").to_owned());
+    if unit.property("LoadState") == "not-found" {
+        return Machine::Unreachable("Bramble's package is not installed".into());
+    }
+    let Status { keys, members } = serde_json::from_str(part("status")).unwrap_or_default();
+    // An install replaces damaged files.
+    let (Ok((record, Some(this))), Some(ca)) = (Record::parse(&|name| part(name).to_owned()), certified_key(part(CA_CERT)))
+    else {
+        return Machine::Standalone { keys: keys.filter(|_| members.len() == 1) };
+    };
+    Machine::Installed(Box::new(Card {
+        name: this.name,
+        ca,
+        keys: [MEMBER_CERT, CLIENT_CERT].into_iter().filter_map(|name| certified_key(part(name))).collect(),
+        record,
+        is_running: unit.is_running(),
+        members,
+        can_change_ca: part("help").contains("new-ca"),
+    }))
+}

@@ -1,0 +1,331 @@
+//! `cluster install`: makes this board match its folder.
+//!
+//! It inspects the other boards and its own store, decides (`install_plan.rs`) and asks, all before it stops the service. The
+//! drop-in is written last: until then, a reboot starts the old configuration.
+
+use std::mem::discriminant;
+use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Instant;
+
+use super::install_plan::{Action, Decision, Facts, Folder, Question};
+use super::restart::StartedWith;
+use super::settings::Settings;
+use super::{configuration, founding, peer_urls, rejoin, removal, report};
+use crate::board::backup::resume_on_new_card;
+use crate::board::cluster::pki::certificates;
+use crate::board::cluster::pki::record::{Record, read_list};
+use crate::board::cluster::pki::roster::{Board, PEER_PORT};
+use crate::board::k3s::model;
+use crate::board::machine::folder::{
+    self, CA_CERT, CLIENT_CERT, CLIENT_KEY, DROP_IN, FOUNDING_SETTINGS, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED,
+};
+use crate::board::machine::service::Service;
+use crate::board::machine::service::tuning::Tuning;
+use crate::board::machine::store::{self, Aside, Store};
+use crate::board::remote::membership::{self, Others, Quorum};
+use crate::board::remote::probe;
+use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
+use crate::config::Tls;
+use crate::pb::etcdserverpb::ResponseHeader;
+use crate::pending_file::parent;
+use crate::terminal::{DRY_RUN, Exit, confirm_unless_flag};
+
+/// The flags of the command.
+pub struct Options {
+    /// `--new-cluster`: the operator has agreed to found the cluster.
+    pub new_cluster: bool,
+    /// `--no-wait`: a missing quorum is no error.
+    pub no_wait: bool,
+    /// `--remove`: the names of the members to remove.
+    pub remove: Vec<String>,
+    /// `--yes`: the operator has agreed to give up a store with other data.
+    pub yes: bool,
+    pub dry_run: bool,
+}
+
+/// One run of the command, after its inspection.
+struct Installer<'a> {
+    /// Has the folder's boards and client certificate.
+    service: Service,
+    dir: &'a Path,
+    options: &'a Options,
+    facts: Facts,
+    /// The record to install.
+    record: Record,
+    settings: Settings,
+}
+
+/// Installs the folder `dir`, and returns when this board is a voting member.
+pub fn install(dir: &Path, options: &Options) -> Result<(), Exit> {
+    let folder = read_folder(dir)?;
+    let board = folder.board.clone();
+    if options.remove.contains(&board.name) {
+        return Err(Exit::bad_args(format!("{} cannot remove itself: use --remove on a board that stays", board.name)));
+    }
+    certificates::check(dir)?;
+    check_is_this_board(&board)?;
+    let mut service = Service::open_to_reconfigure("install")?;
+    service.check_disk_is_mounted()?;
+    service.boards = Some((folder.record.roster.clone(), board.clone()));
+    service.tls = client_tls(dir, &folder.record);
+    let (facts, others) = inspect(&service, dir, folder, options)?;
+    let (mut record, warnings) = facts.record()?;
+    // The revocations also outlast a damaged or half-installed folder.
+    record.revoked.merge(&read_list(&Path::new(INSTALLED).join(REVOKED)).unwrap_or_default());
+    for warning in &warnings {
+        println_escaped!("Warning: {warning}.");
+    }
+    service.boards = Some((record.roster.clone(), board.clone()));
+    let settings = Settings::new(&record.roster, &board).adapt_to(&service.found)?;
+    let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;
+    report::plan(&decision, &board.name, &options.remove);
+    if options.dry_run {
+        println_lossy!("{DRY_RUN}");
+        return Ok(());
+    }
+    match &decision.1 {
+        Some(Question::FoundEmpty | Question::FoundWithData(_)) => confirm_unless_flag("Found a new cluster?", "--new-cluster")?,
+        Some(Question::GiveUp(problem)) if !options.yes => confirm_unless_flag("Give up this board's store?", "--yes")
+            .map_err(|exit| Exit::error(format!("this board's store {problem}: {}", exit.text)))?,
+        Some(Question::GiveUp(_)) | None => {}
+    }
+    Installer { service, dir, options, facts, record, settings }.act(&decision, others)
+}
+
+fn read_folder(dir: &Path) -> Result<Folder, Exit> {
+    let (record, Some(board)) = Record::read(dir)? else {
+        return Err(Exit::error(format!("{} is not a board's folder: name the one for this board inside it", dir.display())));
+    };
+    let path = dir.join(CA_CERT);
+    let ca = certificates::certified_key(&folder::read(&path)?);
+    let ca = ca.ok_or_else(|| Exit::error(format!("{} is damaged. Copy the folder again", path.display())))?;
+    Ok(Folder { board, ca, keys: certificates::fingerprints(dir)?, record })
+}
+
+/// The folder's client certificate. An old folder must not trust a card that this board knows to be revoked.
+fn client_tls(dir: &Path, record: &Record) -> Tls {
+    let tls = certificates::tls(dir, CLIENT_CERT, CLIENT_KEY);
+    let installed = Path::new(INSTALLED).join(REVOKED);
+    let is_complete = read_list(&installed).is_ok_and(|list| !list.0.is_empty() && list.count_missing(&record.revoked) == 0);
+    if is_complete { Tls { crl_file: Some(installed), ..tls } } else { tls }
+}
+
+fn inspect(service: &Service, dir: &Path, folder: Folder, options: &Options) -> Result<(Facts, Others), Exit> {
+    let Folder { board, record, .. } = &folder;
+    let installed = read_folder(Path::new(INSTALLED)).ok().filter(|_| Path::new(DROP_IN).exists());
+    let is_running_member =
+        service.found.is_running() && service.variable("ETCD_LISTEN_PEER_URLS").is_some() && !service.has_loopback_tls();
+    let is_update = is_running_member && installed.as_ref().is_some_and(|old| old.ca == folder.ca);
+    let others = if is_update && service.local_status().is_ok_and(|status| status.leader != 0) {
+        Quorum::at(membership::local_client(&service.tls))
+            .map_or_else(Others::Unknown, |quorum| Others::Running(Box::new(quorum)))
+    } else if is_update && !board.replaces.contains(&board.name) {
+        // An update does not depend on the others, and without a quorum each would cost a timeout.
+        Others::Unknown("this board's member has no leader".into())
+    } else {
+        Others::find(&record.roster, board, &service.tls)
+    };
+    let facts = Facts {
+        folder,
+        installed,
+        peers: probe::records(&service.other_boards(), &service.tls),
+        others: others.view(),
+        is_running_member,
+        has_certificate: is_installed(dir, MEMBER_CERT)?,
+        may_found: options.new_cluster || founding::is_expected(dir, &service.config.data_dir)?,
+        remove: options.remove.clone(),
+    };
+    Ok((facts, others))
+}
+
+/// Whether the installed copy of a file equals that in `dir`.
+fn is_installed(dir: &Path, name: &str) -> Result<bool, Exit> {
+    Ok(folder::read_if_exists(&Path::new(INSTALLED).join(name))? == Some(folder::read(&dir.join(name))?))
+}
+
+/// Fails unless one of the board's addresses belongs to this machine.
+pub fn check_is_this_board(board: &Board) -> Result<(), Exit> {
+    let addresses = board.addresses.join(" or ");
+    let mut why = format!("this machine does not have the address {addresses}. Install it on {}", board.name);
+    for host in &board.addresses {
+        match membership::resolve(&format!("{host}:{PEER_PORT}")) {
+            Ok(found) if found.iter().copied().any(is_local) => return Ok(()),
+            Ok(_) => {}
+            Err(error) => why = format!("{error}. Add it to DNS or /etc/hosts, or give the boards as NAME=ADDRESS"),
+        }
+    }
+    Err(Exit::error(format!("cannot install the folder of {}: {why}", board.name)))
+}
+
+/// With `ip_nonlocal_bind`, which keepalived's users set, any address can be bound, but no route leads from a foreign one.
+fn is_local(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    UdpSocket::bind(address).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
+}
+
+impl Installer<'_> {
+    fn act(self, decision: &Decision, others: Others) -> Result<(), Exit> {
+        let identity = match decision.0 {
+            Action::Rejoin => return self.rejoin(),
+            Action::Update => self.update()?,
+            Action::Keep | Action::Join(_) | Action::Found => self.start(decision, others)?,
+        };
+        folder::remove(Path::new(FOUNDING_SETTINGS))?;
+        let completed = self.complete(&identity);
+        // k3s needs the new settings even if the quorum is still missing.
+        let followed = self.update_k3s(completed.is_ok() && !self.options.no_wait);
+        completed.and(followed)
+    }
+
+    fn update_k3s(&self, waits: bool) -> Result<(), Exit> {
+        let former = self.facts.installed.iter().flat_map(|old| &old.record.roster.boards);
+        model::follow(&self.record.roster.boards.iter().chain(former).collect::<Vec<_>>(), waits)
+    }
+
+    fn rejoin(self) -> Result<(), Exit> {
+        self.write_files()?;
+        self.update_k3s(false)?;
+        let tls = self.service.tls.clone();
+        drop(self.service);
+        rejoin::rejoin(None, self.options.yes, false)?;
+        removal::remove_members(&self.options.remove, &self.record.roster, &tls)
+    }
+
+    /// The number of revoked keys that this board does not know yet.
+    fn new_revocations(&self) -> usize {
+        self.facts
+            .installed
+            .as_ref()
+            .map_or(self.record.revoked.0.len(), |old| old.record.revoked.count_missing(&self.record.revoked))
+    }
+
+    /// Gives the running member this folder's files. Returns its ids.
+    fn update(&self) -> Result<ResponseHeader, Exit> {
+        let process = StartedWith::inspect(&self.service.found)?;
+        // A revoked member is cut off once the list is installed. If it leads, or is one of two, it cannot be removed after that.
+        let removed = removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls);
+        // A refusal must not keep a revocation from being installed. `complete` then reports it.
+        if self.new_revocations() == 0 && !self.options.no_wait {
+            removed?;
+        }
+        self.write_files()?;
+        process.restart_if_outdated(&self.settings, &self.record.roster, &self.service)?;
+        let identity = membership::local_identity(&self.service.tls);
+        identity.map_err(|why| Exit::error(format!("this board's member does not respond: {why}: {SEE_LOG}")))
+    }
+
+    /// Starts the service with this folder's files. Returns the ids of its member.
+    fn start(&self, decision: &Decision, others: Others) -> Result<ResponseHeader, Exit> {
+        self.service.stop()?;
+        self.prepare_store(decision, others).inspect_err(|_| self.service.undo_stop())?;
+        if let Some(dead) = self.facts.folder.board.replaces.last().filter(|_| self.facts.installed.is_none()) {
+            resume_on_new_card(&self.service, dead);
+        }
+        self.write_files()?;
+        self.service.start_and_ask(&|| membership::local_identity(&self.service.tls))
+    }
+
+    /// Prepares the stopped service's store, and the cluster, for this member's start.
+    fn prepare_store(&self, (action, question): &Decision, others: Others) -> Result<(), Exit> {
+        let data_dir = &self.service.config.data_dir;
+        let wal_dir = self.service.config.wal_dir.as_deref();
+        let (store, _lock) = Store::lock(data_dir, wal_dir)?;
+        let (final_action, final_question) = self.facts.decide(&self.record.roster, || Ok(store))?;
+        if final_action != *action || final_question.as_ref().map(discriminant) != question.as_ref().map(discriminant) {
+            return Err(Exit::error(
+                "this board's store has been written to since its inspection. Nothing was changed. Install again",
+            ));
+        }
+        match (action, others) {
+            (Action::Join(board), Others::Running(mut quorum)) => {
+                folder::remove(Path::new(FOUNDING_SETTINGS))?;
+                quorum.admit(&self.record.roster, board)?;
+            }
+            (Action::Found, _) => founding::write_settings(&self.facts.folder.board)?,
+            _ => return Ok(()),
+        }
+        let kind = if matches!(question, Some(Question::GiveUp(_))) { Aside::Old } else { Aside::Unused };
+        store::move_aside(data_dir, wal_dir, kind)?;
+        Ok(())
+    }
+
+    /// Installs the files and enables the service. The configuration is generated again from the validated roster.
+    fn write_files(&self) -> Result<(), Exit> {
+        let target = Path::new(INSTALLED);
+        let drop_in = Path::new(DROP_IN);
+        folder::create_dir(target, 0o755)?;
+        self.record.write_keys(target)?;
+        if self.new_revocations() > 0 {
+            println_lossy!("Revoked keys that are new to this board: {}.", self.new_revocations());
+        }
+        if target.join(CLIENT_KEY).exists() && !is_installed(self.dir, CLIENT_KEY)? {
+            println_lossy!("This board's client key changes. Afterwards, restart any client other than k3s that uses it.");
+        }
+        // The CA comes last, so that a rerun repeats an interrupted change of it.
+        for name in [CLIENT_KEY, CLIENT_CERT, MEMBER_CERT, MEMBER_KEY, CA_CERT] {
+            folder::write(&target.join(name), &folder::read(&self.dir.join(name))?)?;
+        }
+        configuration::write_with(&self.settings, target, &self.record.roster, &self.facts.folder.board, self.record.generation)?;
+        self.record.write_history(target)?;
+        folder::create_dir(parent(drop_in), 0o755)?;
+        folder::write(drop_in, &self.settings.drop_in())?;
+        // The cluster's certificates replace those for loopback. This also makes systemd read both drop-ins.
+        Tuning { tls: false, ..self.service.tuning.clone() }.write(&self.service)?;
+        self.service.enable()
+    }
+
+    /// Makes the running member a voter, brings the member list in line with the folder, and prints the next step.
+    fn complete(&self, identity: &ResponseHeader) -> Result<(), Exit> {
+        // A learner lists no members, and is never part of a quorum.
+        if self.options.no_wait && probe::local(&self.service.tls).is_ok_and(|own| !own.has_quorum && !own.members.is_empty()) {
+            println_lossy!("The member runs, and has no quorum yet. Next, install the folders of the other boards.");
+            return Ok(());
+        }
+        let mut quorum = self.wait_for_quorum()?;
+        if quorum.cluster_id != identity.cluster_id {
+            return Err(Exit::error(format!(
+                "this board runs cluster {:x}, but the other boards run {:x}: run `sudo systemctl stop bramble` and install again",
+                identity.cluster_id, quorum.cluster_id
+            )));
+        }
+        quorum.complete(&self.facts.folder.board, identity.member_id)?;
+        peer_urls::update(&mut quorum, &self.record.roster, &self.service.tls)?;
+        if !self.options.remove.is_empty() {
+            removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls)?;
+            quorum = self.wait_for_quorum()?;
+        }
+        let missing: Vec<&str> =
+            report::voters(&quorum.members, &self.record.roster, &self.facts.folder.board, &self.service.tls)
+                .iter()
+                .map(|board| board.name.as_str())
+                .collect();
+        match missing[..] {
+            [] => println_lossy!("Next: sudo bramble status"),
+            _ => println_lossy!("Boards that have yet to join: {}.", missing.join(", ")),
+        }
+        println_lossy!("Clients need a certificate. Their settings are in {INSTALLED}: k3s.yaml, kubeadm.yaml and client.env.");
+        Ok(())
+    }
+
+    /// Prefers another board's view of the cluster: a learner has none, and this member may be in the wrong cluster.
+    fn wait_for_quorum(&self) -> Result<Quorum, Exit> {
+        let start = Instant::now();
+        loop {
+            if let Others::Running(quorum) = Others::find(&self.record.roster, &self.facts.folder.board, &self.service.tls) {
+                return Ok(*quorum);
+            }
+            match Quorum::at(membership::local_client(&self.service.tls)) {
+                Ok(quorum) => return Ok(quorum),
+                Err(why) if start.elapsed() > CHANGE_TIMEOUT => {
+                    return Err(Exit::error(format!(
+                        "the folder is installed and the member runs, but it finds no quorum: {why}. Start the other boards, \
+                         or install their folders too. If they are lost for good, run `sudo bramble cluster recover`"
+                    )));
+                }
+                Err(_) => sleep(RETRY_DELAY),
+            }
+        }
+    }
+}

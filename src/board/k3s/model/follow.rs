@@ -1,0 +1,151 @@
+//! Gives k3s the service's new endpoints and certificates. A k3s with another datastore is left alone: it would
+//! lose sight of its data.
+//!
+//! In a cluster, the same change turns the leader elections on, so no server shares the store without them.
+
+use std::path::Path;
+
+use super::config::{ENDPOINT, Origin};
+use super::datastore::Datastore;
+use super::drop_in::UNIT_FILE;
+use super::facts::{Facts, ask_for_bootstrap};
+use super::handover::is_held;
+use super::installation::{Activity, Installation, Role, names_a_board};
+use super::token::Fit;
+use super::{elections, report};
+use crate::board::cluster::pki::roster::Board;
+use crate::board::machine::folder::{self, NOTICE};
+use crate::board::machine::service::{Service, k3s};
+use crate::terminal::Exit;
+
+/// Exists from before a change of the drop-in until k3s's restart, so that an interrupted run is completed. So does a reboot.
+const RESTART_MARKER: &str = "/run/bramble-k3s-restart";
+
+/// Where k3s gets the settings.
+#[derive(Debug, PartialEq, Eq)]
+enum Choice {
+    Config,
+    /// Only a server reads them there.
+    Variables,
+    Nowhere,
+}
+
+/// Updates k3s's drop-ins, and restarts a running k3s if that changes them. `boards` has the present and the previous addresses.
+/// With `waits`, it returns when k3s is ready, so that servers restart one at a time.
+pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
+    let installation @ Installation { role, settings, drop_in, .. } = &Installation::read()?;
+    let own = drop_in.origin();
+    let origin = settings.origin(ENDPOINT);
+    let uses_variables = drop_in.selects_by_variable(settings);
+    let is_generated = uses_variables || drop_in.texts.config.starts_with(NOTICE) && origin == Some(&own);
+    let datastore = Datastore::detect(settings, &|urls| is_generated || urls.split(',').any(|url| names_a_board(url, boards)));
+    let has_other_plans = origin.is_some() || ["cluster-init", "server"].iter().any(|name| settings.get(name).is_some());
+    let (texts, path) = match choose(role, &datastore, uses_variables, has_other_plans) {
+        Choice::Config => (drop_in.with_folder()?, &*drop_in.path),
+        Choice::Variables => (drop_in.with_folder_variables()?, Path::new(UNIT_FILE)),
+        Choice::Nowhere if origin.is_none() && belongs_to_store(installation) => (drop_in.with_folder()?, &*drop_in.path),
+        Choice::Nowhere => {
+            report::print_findings();
+            return Ok(());
+        }
+    };
+    if origin.is_some_and(|origin: &Origin| *origin > own) {
+        println_escaped!(
+            "Warning: k3s.service or a later file overrides {}. Remove the datastore settings there, and restart k3s.",
+            path.display()
+        );
+    }
+    if elections::are_off_by_hand(settings, &own) {
+        println_lossy!("Warning: k3s's settings have leader-elect=false. Remove that before you add a second k3s server.");
+    }
+    if texts != drop_in.texts {
+        folder::write(Path::new(RESTART_MARKER), "")?;
+        println_escaped!("Writing k3s's datastore settings to {}.", path.display());
+    }
+    drop_in.write(&texts)?;
+    if Path::new(RESTART_MARKER).exists()
+        && !is_held()
+        && matches!(role, Role::Server(activity) if *activity != Activity::Stopped)
+    {
+        println_lossy!("Restarting k3s. Its pods keep running.");
+        k3s::restart()?;
+        if waits && !k3s::wait_until_ready() {
+            println_lossy!("Warning: k3s is not ready yet: see `sudo journalctl -u k3s`.");
+        }
+    }
+    report::publish();
+    folder::remove_unsynced(RESTART_MARKER).map(drop)
+}
+
+/// Gives the loopback certificates to a k3s that has used the store without them. It takes effect at k3s's next start.
+pub fn follow_loopback_tls() -> Result<(), Exit> {
+    let service = Service::inspect()?;
+    let k3s = Installation::read()?;
+    let facts = Facts::ask(&k3s, &service);
+    let is_shut_out = service.has_loopback_tls() && facts.datastore == Datastore::Bramble && facts.is_misconnected;
+    if is_shut_out
+        && matches!(facts.role, Role::Server(_) | Role::Absent)
+        && let Some(texts) = k3s.drop_in.with_service(&service, &k3s.settings, facts.stops_elections)?
+    {
+        println_escaped!("Writing k3s's datastore settings to {}.", k3s.drop_in.path.display());
+        k3s.drop_in.write(&texts)?;
+    }
+    Ok(())
+}
+
+/// Whether an installed server has no data of its own, and has the token of the store's cluster.
+fn belongs_to_store(k3s: &Installation) -> bool {
+    Service::inspect().is_ok_and(|service| {
+        let facts = Facts::ask(k3s, &service);
+        let is_idle = facts.is_installed() && !facts.is_running() && facts.obstacle.is_none();
+        is_idle
+            && matches!(facts.datastore, Datastore::None | Datastore::Missing)
+            && facts.fit() == Fit::Fits
+            && ask_for_bootstrap(&service).is_ok()
+    })
+}
+
+/// `has_other_plans` says that the settings would lead a new server to a datastore of the owner's choice.
+fn choose(role: &Role, datastore: &Datastore, uses_variables: bool, has_other_plans: bool) -> Choice {
+    match (role, datastore) {
+        // The board may be installed again as a server.
+        (Role::Agent, _) => Choice::Variables,
+        (_, Datastore::Bramble) if uses_variables => Choice::Variables,
+        (_, Datastore::Bramble) => Choice::Config,
+        (Role::Absent, Datastore::None) if !has_other_plans => Choice::Variables,
+        _ => Choice::Nowhere,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_k3s_that_uses_bramble_or_has_no_datastore_yet_is_changed() {
+        let server = || Role::Server(Activity::Running);
+        for (role, datastore, uses_variables, has_other_plans, expected) in [
+            (server(), Datastore::Bramble, false, true, Choice::Config),
+            (server(), Datastore::Bramble, true, true, Choice::Variables),
+            (server(), Datastore::Sqlite("s".into()), false, false, Choice::Nowhere),
+            (server(), Datastore::External("https".into()), false, true, Choice::Nowhere),
+            (Role::Agent, Datastore::Bramble, false, true, Choice::Variables),
+            (Role::Absent, Datastore::None, false, false, Choice::Variables),
+            (Role::Absent, Datastore::None, false, true, Choice::Nowhere),
+            (Role::Kubeadm, Datastore::None, false, false, Choice::Nowhere),
+        ] {
+            assert_eq!(choose(&role, &datastore, uses_variables, has_other_plans), expected, "{role:?}, {datastore:?}");
+        }
+    }
+
+    #[test]
+    fn boards_are_recognised_by_scheme_host_and_port() {
+        let board = Board::parse("pi1=fd00::1").unwrap();
+        for url in ["http://127.0.0.1:2379", "https://[fd00::1]:2379", "https://pi1:2379", "http://localhost:2379"] {
+            assert!(names_a_board(url, &[&board]), "{url}");
+        }
+        for url in ["https://nas:2379", "http://127.0.0.1:12379", "postgres://127.0.0.1:2379"] {
+            assert!(!names_a_board(url, &[&board]), "{url}");
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Shows the state of this board's k3s: to the server for its status page, and to the owner.
+
+use std::fs::{self, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use tempfile::NamedTempFile;
+
+use super::facts::{Facts, carried_files};
+use super::handover::{Handover, UNFINISHED};
+use super::installation::{Installation, Role};
+use super::record::Record;
+use super::state::{self, CONTINUE, RESTART, SHOW_INSTALLER, SWITCH, State};
+use super::token::Fit;
+use crate::board::machine::service::Service;
+use crate::pending_file::parent;
+use crate::server::{K3sFinding, K3sReport, K3sTopic};
+use crate::terminal::Exit;
+
+/// The result of an inspection.
+pub struct Assessment {
+    pub report: K3sReport,
+    /// `None` if k3s's settings cannot be interpreted.
+    pub facts: Option<Facts>,
+    service: Service,
+}
+
+impl Assessment {
+    /// Inspects k3s, and asks the service about its store. It takes no lock.
+    pub fn take() -> Result<Assessment, Exit> {
+        if !rustix::process::geteuid().is_root() {
+            return Err(Exit::error("only root can read k3s's settings: run this with sudo"));
+        }
+        let service = Service::inspect()?;
+        let facts = Installation::read().map(|k3s| Facts::ask(&k3s, &service));
+        let mut report = facts.as_ref().map_or_else(unreadable, state::assess);
+        if let Ok(Some(record)) = Handover::read() {
+            report.findings =
+                vec![K3sFinding { id: K3sTopic::Unfinished, message: UNFINISHED.into(), command: Some(record.command_line()) }];
+        }
+        Ok(Assessment { report, facts: facts.ok(), service })
+    }
+
+    /// The lines of `k3s status`, each with its label.
+    pub fn lines(&self) -> Vec<(&'static str, String)> {
+        let mut lines = vec![("k3s", self.report.summary.clone())];
+        for K3sFinding { id, message, command } in &self.report.findings {
+            lines.push((if *id == K3sTopic::Advice { "note" } else { "warning" }, message.clone()));
+            let record = Record::find(&carried_files(&self.service)).filter(|_| command.as_deref() == Some(SHOW_INSTALLER));
+            let command = record.map(|record| record.installer_line()).or(command.clone());
+            lines.extend(command.map(|command| ("", format!("run: {command}"))));
+        }
+        let Some(facts) = self.facts.as_ref().filter(|facts| State::of(facts) == State::Switched) else { return lines };
+        let config = &self.service.config;
+        let access = if facts.is_open { "open, without a certificate" } else { "TLS" };
+        let is_relaxed = config.relaxed.is_some() && config.initial_cluster.len() <= 1;
+        lines.extend([
+            ("store", config.data_dir.display().to_string()),
+            (
+                "access",
+                if self.service.has_loopback_tls() && !facts.is_open { "root only, by mutual TLS" } else { access }.into(),
+            ),
+            ("syncs", if is_relaxed { "every write, except to the relaxed keys" } else { "every write" }.into()),
+            (
+                "elections",
+                if facts.stops_elections || facts.owner_stops_elections { "off, except k3s's own" } else { "on" }.into(),
+            ),
+            ("requests", format!("up to {}", crate::go::format_bytes(config.max_request_bytes as u64))),
+        ]);
+        lines
+    }
+
+    /// The report, with a finding if k3s depends on a service that is down.
+    pub fn with_service_state(mut self) -> Assessment {
+        if self.facts.as_ref().is_some_and(|facts| State::of(facts) == State::Switched && !facts.is_serving) {
+            let message = "k3s is set to use Bramble, which is not running on this board.".into();
+            self.report
+                .findings
+                .insert(0, K3sFinding { id: K3sTopic::Datastore, message, command: Some("sudo bramble status".into()) });
+        }
+        self
+    }
+
+    /// Whether the status page should mention k3s.
+    fn is_of_interest(&self) -> bool {
+        !self.report.findings.is_empty()
+            || self.facts.as_ref().is_some_and(|facts| !matches!(facts.role, Role::Absent | Role::Kubeadm))
+    }
+}
+
+/// Gives the server a new report, and returns it. A failure leaves the server without one.
+pub fn publish() -> Option<K3sReport> {
+    let path = Path::new(K3sReport::PATH);
+    let report = Assessment::take().ok().filter(Assessment::is_of_interest).map(|assessment| assessment.report);
+    let write = |report: &K3sReport| -> io::Result<()> {
+        let mut file = NamedTempFile::new_in(parent(path))?;
+        file.write_all(&serde_json::to_vec(report)?)?;
+        file.as_file().set_permissions(Permissions::from_mode(0o644))?;
+        Ok(file.persist(path).map(drop)?)
+    };
+    let is_published = match &report {
+        Some(_) if report == K3sReport::read() => true,
+        Some(report) => write(report).is_ok(),
+        None => false,
+    };
+    if !is_published {
+        // The file may not exist, or this user may not be root.
+        _ = fs::remove_file(path);
+    }
+    report
+}
+
+/// Prints what the owner should do about k3s, if anything.
+pub fn print_findings() {
+    for finding in publish().iter().flat_map(|report| &report.findings) {
+        print_finding(finding);
+    }
+}
+
+/// Prints the problem of a k3s that does not use the store, if there is one.
+pub fn print_problem() {
+    if let Some(finding) = publish().as_ref().and_then(K3sReport::problem) {
+        print_finding(finding);
+    }
+}
+
+/// Tells the operator how Kubernetes gets to use a replaced store. `record` is the one that came with it.
+pub fn print_step_after_replacement(record: Option<&Record>) {
+    let Ok(Assessment { facts: Some(facts), service, .. }) = Assessment::take() else { return print_findings() };
+    publish();
+    let has_k3s = facts.is_installed() || facts.fit() != Fit::NoCluster || facts.tokens.file.is_some();
+    match State::of(&facts) {
+        state if !has_k3s || matches!(state, State::Unmanaged | State::Agent) => {
+            return println_lossy!(
+                "Next, restart kube-apiserver, kube-controller-manager, kube-scheduler and the kubelet, or any other clients."
+            );
+        }
+        State::Diverged => {
+            println_escaped!("k3s is set to use {}, and its files were left alone.", facts.datastore.name());
+            println_lossy!("Next, to give it this cluster instead: {CONTINUE}");
+        }
+        State::Switched if !facts.is_installed() => {}
+        State::Switched | State::External => println_lossy!("Next, on every control plane node: {RESTART}"),
+        State::NotSwitched | State::DataMissing | State::LockedOut if facts.is_installed() => print_findings(),
+        _ => println_lossy!("Next: {SWITCH}"),
+    }
+    print_installer_step(record, &service);
+}
+
+/// Prints how to install k3s as `record` describes it, unless it is installed in that way.
+pub fn print_installer_step(record: Option<&Record>, service: &Service) {
+    let installed =
+        Installation::read().ok().filter(|k3s| k3s.unit.is_some()).map(|k3s| Record::of(&k3s, service).installer_line());
+    match (record.map(Record::installer_line), installed) {
+        (Some(line), None) => println_escaped!("Then install k3s as it was: {line}"),
+        (Some(line), Some(installed)) if line != installed => {
+            println_escaped!("Warning: this cluster's k3s had another version or other flags. To install that one: {line}");
+        }
+        (None, None) => println_lossy!("Then install k3s with its old settings. On any other k3s server, restart it."),
+        (_, Some(_)) => {}
+    }
+}
+
+fn print_finding(finding: &K3sFinding) {
+    println_escaped!("{}", finding.message);
+    if let Some(command) = &finding.command {
+        println_escaped!("Next: {command}");
+    }
+}
+
+fn unreadable(error: &Exit) -> K3sReport {
+    let message = format!("Bramble cannot tell which datastore k3s uses, because it {}.", error.text);
+    let findings = vec![K3sFinding { id: K3sTopic::Datastore, message, command: None }];
+    K3sReport { state: "unknown".into(), summary: "has settings that cannot be read".into(), findings }
+}

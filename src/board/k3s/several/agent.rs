@@ -1,0 +1,157 @@
+//! `k3s step`: takes this board's steps, for a coordinator or for an owner without ssh.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::protocol::{GREETING, RESPONSE, Request, Step};
+use super::{enter, inspect, invitation, leave};
+use crate::board::cluster::pki::roster::Roster;
+use crate::board::k3s::model::handover::{Handover, Stage};
+use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::report;
+use crate::board::remote::ssh::folder_files;
+use crate::error::Fault;
+use crate::terminal::Exit;
+
+/// Names the process that may take steps, and is locked during each.
+const CLAIM: &str = "/run/bramble-handover.pid";
+
+/// Runs the step `name`, or with `serve` those that a coordinator sends.
+pub fn run(name: &str, argument: Option<&str>, timeout: Duration) -> Result<(), Exit> {
+    if !rustix::process::geteuid().is_root() {
+        return Err(Exit::error("k3s step changes the service: run it with sudo"));
+    }
+    if name == "serve" {
+        return serve();
+    }
+    let _lock = lock()?;
+    let record = inspect::record()?;
+    let step = match (name, argument) {
+        ("prepare", Some(dir)) => {
+            check_can_prepare(Path::new(dir))?;
+            Step::Prepare(folder_files(Path::new(dir)).map_err(Exit::error)?)
+        }
+        ("install", None) => Step::Install(record.converted.is_some()),
+        ("drain", None) => Step::Drain(None),
+        ("join", Some(server)) => Step::Join(server.to_owned()),
+        // Only a coordinator can tell that no server has written.
+        ("revert", None) if record.has_served && record.stage != Stage::Reverting => {
+            return Err(Exit::error("the old etcd may lack writes. Nothing was changed. Return with `bramble k3s leave --ssh`"));
+        }
+        _ => serde_json::from_value(name.into()).ok().filter(|_| argument.is_none()).ok_or_else(|| {
+            Exit::bad_args("unknown step, or wrong argument. See \"Without ssh\" in /usr/share/doc/bramble/docs/migration.md")
+        })?,
+    };
+    claim()?;
+    let record = take(&step, timeout)?;
+    if let Some(end) = record.log_end.filter(|_| matches!(record.stage, Stage::Held | Stage::Drained)) {
+        println_lossy!("The log ends at term {}, index {}.", end.term, end.index);
+    }
+    println_lossy!("Done. This board's stage: {}.", stage_name(record.stage));
+    Ok(())
+}
+
+/// The checks of a coordinator, as far as one board can make them.
+fn check_can_prepare(dir: &Path) -> Result<(), Exit> {
+    let (roster, this) = Roster::read(dir)?;
+    let report =
+        inspect::report(&roster.boards, &this.ok_or_else(|| Exit::error("name this board's folder inside that directory"))?)?;
+    let lacks_boards = report.membership.is_some_and(|view| view.members.len() != roster.boards.len());
+    let obstacle = report.obstacle.or(lacks_boards.then(|| "the folder's boards are not etcd's members".to_owned()));
+    obstacle.map_or(Ok(()), |obstacle| Err(Exit::error(format!("{obstacle}. Nothing was changed"))))?;
+    for line in report.details.into_iter().chain(report.risks.iter().map(|risk| format!("Warning: {risk}."))) {
+        println_escaped!("{line}");
+    }
+    Ok(())
+}
+
+fn serve() -> Result<(), Exit> {
+    println_lossy!("\n{GREETING}");
+    let mut has_claimed = false;
+    for line in io::stdin().lines().map_while(Result::ok) {
+        let request = serde_json::from_str(&line).map_err(|_| Exit::error("`k3s step serve` is for `k3s switch --ssh`"))?;
+        let _lock = lock()?;
+        match request {
+            Request::Inspect { boards, this } => respond(inspect::named(&boards, this)),
+            Request::Invite => respond(invitation::issue()),
+            Request::Accept(invitation) => respond(invitation::accept(invitation)),
+            Request::Claim if !has_claimed => {
+                has_claimed = true;
+                respond(claim().and_then(|()| inspect::record()));
+            }
+            Request::Claim => respond(check_claim().and_then(|()| inspect::record())),
+            Request::Take { step, wait_secs } => {
+                respond(check_claim().and_then(|()| take(&step, Duration::from_secs(wait_secs))))
+            }
+        }
+    }
+    Ok(())
+}
+
+fn respond(result: Result<impl Serialize, Exit>) {
+    println_lossy!("\n{RESPONSE}{}", crate::json::to_string(&result.map_err(|exit| exit.text)));
+}
+
+/// Waits for the step of a coordinator that may have vanished.
+fn lock() -> Result<File, Exit> {
+    let failed = |error| Fault::io("lock", Path::new(CLAIM), &error);
+    let file = File::options().create(true).append(true).mode(0o600).open(CLAIM).map_err(failed)?;
+    if file.try_lock().is_err() {
+        println_lossy!("Waiting for the step of another command.");
+        file.lock().map_err(failed)?;
+    }
+    Ok(file)
+}
+
+fn claim() -> Result<(), Exit> {
+    Ok(fs::write(CLAIM, std::process::id().to_string()).map_err(|error| Fault::io("write", Path::new(CLAIM), &error))?)
+}
+
+fn check_claim() -> Result<(), Exit> {
+    let is_own = fs::read_to_string(CLAIM).is_ok_and(|pid| pid == std::process::id().to_string());
+    if is_own { Ok(()) } else { Err(Exit::error("another command has taken over")) }
+}
+
+fn take(step: &Step, timeout: Duration) -> Result<Handover, Exit> {
+    let record = &mut inspect::record()?;
+    if !step.stages().contains(&record.stage) {
+        let needed = Vec::from_iter(step.stages().iter().copied().map(stage_name)).join(" or ");
+        return Err(Exit::error(format!(
+            "this board's stage is {}, and the step needs {needed}. Nothing was changed",
+            stage_name(record.stage)
+        )));
+    }
+    match step {
+        Step::Pause | Step::Revert => record.command = Command::Leave,
+        Step::Resume | Step::Start => record.command = Command::Switch,
+        _ => {}
+    }
+    let outcome = match step {
+        Step::Prepare(files) => enter::prepare(record, files),
+        Step::Hold => enter::hold(record),
+        Step::Convert => enter::convert(record),
+        Step::Retire => enter::retire(record),
+        Step::Install(founds) => enter::install(record, *founds),
+        Step::Start => enter::start(record, timeout),
+        Step::Finish => enter::finish(record),
+        Step::Pause => leave::pause(record),
+        Step::Drain(converted) => leave::drain(record, *converted),
+        Step::Resume => leave::resume(record),
+        Step::Restore => leave::restore(record, timeout),
+        Step::Revert => leave::revert(record),
+        Step::Release => leave::release(record, timeout),
+        Step::Join(server) => leave::join(record, server, timeout),
+        Step::Clean => leave::clean(),
+    };
+    report::publish();
+    outcome.and_then(|()| inspect::record())
+}
+
+fn stage_name(stage: Stage) -> String {
+    format!("{stage:?}").to_lowercase()
+}

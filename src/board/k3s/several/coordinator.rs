@@ -1,0 +1,215 @@
+//! Inspects the boards, asks the owner, and has the boards take the steps that the plan chooses.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::plan::{self, Round, SERVERS};
+use super::protocol::{Report, Request, Step, argument};
+use super::session::{Failure, Session};
+use crate::board::cluster::coordinator;
+use crate::board::cluster::coordinator::facts::Survey;
+use crate::board::cluster::coordinator::workspace::{Options, Workspace};
+use crate::board::cluster::pki::roster::{Board, Roster};
+use crate::board::k3s::model::handover::{Handover, Stage};
+use crate::board::k3s::model::journal::Command;
+use crate::board::machine::folder::INSTALLED;
+use crate::board::remote::ssh::folder_files;
+use crate::terminal::{Consent, Exit};
+
+/// One run of a command.
+struct Coordinator<'a> {
+    options: &'a Options,
+    /// How long k3s may take to become ready.
+    timeout: Duration,
+    sessions: Vec<Session>,
+    reports: Vec<Report>,
+    started: Instant,
+}
+
+/// A round that has not succeeded on every board.
+struct Setback {
+    cause: String,
+    /// Every board's stage is known, and the other datastore is a remedy.
+    can_turn: bool,
+}
+
+/// Runs `goal` on `boards`. `leave` takes those of the CA's directory or of this board by default.
+pub fn run(goal: Command, mut boards: Vec<Board>, options: &Options, timeout: Duration) -> Result<(), Exit> {
+    if boards.is_empty() && goal == Command::Leave {
+        let known = Roster::read(&options.dir).or_else(|_| Roster::read(Path::new(INSTALLED)));
+        boards = known.map_err(|_| Exit::bad_args("name the boards, or set --out to the directory of their CA"))?.0.boards;
+    }
+    if goal == Command::Switch && !SERVERS.contains(&boards.len()) {
+        return Err(Exit::bad_args("name two to five servers. `sudo bramble k3s switch` on one of them prints the line"));
+    }
+    let mut roster = Roster::default();
+    boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(Exit::bad_args)?;
+    let arguments = Vec::from_iter(boards.iter().map(argument));
+    let mut coordinator = Coordinator::inspect(&boards, goal, options, timeout)
+        .map_err(|exit| Exit::error(format!("{}. Nothing was changed", exit.text)))?;
+    let Some((first, _)) = plan::next(&coordinator.reports, goal).map_err(Exit::error)? else {
+        println_lossy!("k3s already uses {} on these servers.", datastore(goal));
+        return Ok(());
+    };
+    let mut folders = None;
+    if matches!(first, Step::Prepare(_)) {
+        let workspace = Workspace::open(options, true)?;
+        folders = Some((
+            coordinator::plan::plan(&coordinator::plan::Command::Init(boards), &workspace.directory, &Survey::new())?,
+            workspace,
+        ));
+    }
+    if !(Consent { dry_run: options.dry_run, yes: options.yes }).is_given_to(&coordinator.describe(goal))? {
+        return Ok(());
+    }
+    coordinator.claim()?;
+    if let Some((plan, workspace)) = &mut folders {
+        workspace.save(plan.directory.clone(), &plan.renewed)?;
+    }
+    coordinator.reach(goal, &arguments)
+}
+
+impl<'a> Coordinator<'a> {
+    /// Connects to one board at a time, because ssh and sudo may prompt.
+    fn inspect(boards: &[Board], goal: Command, options: &'a Options, timeout: Duration) -> Result<Coordinator<'a>, Exit> {
+        let mut coordinator =
+            Coordinator { options, timeout, sessions: Vec::new(), reports: Vec::new(), started: Instant::now() };
+        for (this, board) in boards.iter().enumerate() {
+            let mut session = Session::open(&options.ssh, board)?;
+            coordinator.reports.push(session.call(&Request::Inspect { boards: boards.iter().map(argument).collect(), this })?);
+            coordinator.sessions.push(session);
+        }
+        plan::check(&Vec::from_iter(boards.iter().map(|board| board.name.as_str())), &coordinator.reports, goal)
+            .map_err(Exit::error)?;
+        Ok(coordinator)
+    }
+
+    /// Prints the plan, and returns its risks.
+    fn describe(&self, goal: Command) -> Vec<String> {
+        let is_new = self.reports.iter().all(|report| matches!(report.record.stage, Stage::Etcd | Stage::Bramble));
+        match goal {
+            _ if plan::is_returning(&self.reports) => println_lossy!("Plan: complete the interrupted return to etcd."),
+            _ if !is_new => println_lossy!("Plan: take the servers from the interrupted command's state to {}.", datastore(goal)),
+            Command::Switch => {
+                println_lossy!(
+                    "Plan: stop k3s on every server, convert and compare etcd's data, form a Bramble cluster with mutual TLS,"
+                );
+                println_lossy!("start k3s on it, and take a backup. etcd's data is kept, and agents need no change.");
+                println_escaped!("- The cluster's CA goes to {}.", self.options.dir.display());
+            }
+            Command::Leave => {
+                println_lossy!(
+                    "Plan: stop k3s and Bramble on every board, restore the data with `k3s server --cluster-reset`, and let the"
+                );
+                println_lossy!("other servers join. No data is deleted, and Bramble's backups end.");
+            }
+        }
+        for detail in self.merged(|report| &report.details) {
+            println_escaped!("- {detail}");
+        }
+        [vec!["Kubernetes's API is down meanwhile. Pods keep running".to_owned()], self.merged(|report| &report.risks)].concat()
+    }
+
+    /// The boards' sentences. One that does not concern all of them gets their names.
+    fn merged(&self, sentences: fn(&Report) -> &Vec<String>) -> Vec<String> {
+        let mut boards: BTreeMap<&String, Vec<usize>> = BTreeMap::new();
+        for (at, report) in self.reports.iter().enumerate() {
+            for sentence in sentences(report) {
+                boards.entry(sentence).or_default().push(at);
+            }
+        }
+        let merge = |(sentence, boards): (&String, Vec<usize>)| match boards.len() == self.reports.len() {
+            true => sentence.clone(),
+            false => format!("{}: {sentence}", self.names(&boards)),
+        };
+        boards.into_iter().map(merge).collect()
+    }
+
+    fn names(&self, boards: &[usize]) -> String {
+        Vec::from_iter(boards.iter().map(|at| self.sessions[*at].name.as_str())).join(", ")
+    }
+
+    /// Shuts any other coordinator out. The plan holds only if no board has changed since the question.
+    fn claim(&mut self) -> Result<(), Exit> {
+        for (session, report) in self.sessions.iter_mut().zip(&self.reports) {
+            if session.call::<Handover>(&Request::Claim)? != report.record {
+                return Err(Exit::error(format!("another command has changed {} meanwhile. Run this again", session.name)));
+            }
+        }
+        self.started = Instant::now();
+        Ok(())
+    }
+
+    /// Takes the boards to `goal` or, after a failure, back.
+    fn reach(&mut self, goal: Command, boards: &[String]) -> Result<(), Exit> {
+        let reached = if plan::is_returning(&self.reports) { Command::Leave } else { goal };
+        let stuck = |cause: &str, command: Command| {
+            Exit::error(format!("{cause}. No write is lost. Remove the cause, and run: {}", command.line_for(boards)))
+        };
+        let cause = match self.advance(reached) {
+            Ok(()) if reached == goal => {
+                println_lossy!("k3s runs on {}, on every server.", datastore(goal));
+                return Ok(());
+            }
+            Ok(()) => return Err(stuck("an earlier switch has failed, and k3s runs on its embedded etcd again", goal)),
+            Err(Setback { cause, can_turn: false }) => return Err(stuck(&cause, reached)),
+            Err(Setback { cause, .. }) => cause,
+        };
+        let back = if goal == Command::Switch { Command::Leave } else { Command::Switch };
+        println_escaped!("Returning to {}, because {cause}.", datastore(back));
+        Err(match self.advance(back) {
+            Ok(()) => Exit::error(format!("{cause}. k3s runs on {} again, which has every write", datastore(back))),
+            Err(second) => stuck(&format!("{cause}. The way back has failed too: {}", second.cause), back),
+        })
+    }
+
+    fn advance(&mut self, goal: Command) -> Result<(), Setback> {
+        while let Some(round) = plan::next(&self.reports, goal).map_err(|cause| Setback { cause, can_turn: true })? {
+            self.take(&round)?;
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, (step, boards): &Round) -> Result<(), Setback> {
+        println_lossy!("{:>4.0} s  {} on {}.", self.started.elapsed().as_secs_f64(), step.title(), self.names(boards));
+        let step_of = |at: &usize| match step {
+            Step::Prepare(_) => folder_files(&self.options.dir.join(&self.sessions[*at].name)).map(Step::Prepare),
+            _ => Ok(step.clone()),
+        };
+        let steps: Vec<Step> =
+            boards.iter().map(step_of).collect::<Result<_, _>>().map_err(|cause| Setback { cause, can_turn: true })?;
+        for (at, step) in boards.iter().zip(steps) {
+            self.sessions[*at].send(&Request::Take { step, wait_secs: self.timeout.as_secs() });
+        }
+        let mut causes = Vec::new();
+        let mut can_turn = *step != Step::Finish;
+        for &at in boards {
+            let session = &mut self.sessions[at];
+            // `cluster install` ends with advice for an owner who runs it by hand.
+            let mut record = session.receive::<Handover>(matches!(step, Step::Install(_) | Step::Resume));
+            if let Err(failure) = &record {
+                causes.push(session.describe(failure));
+                // A step that fails may have changed the stage.
+                session.send(&Request::Claim);
+                record = session.receive(true);
+            }
+            match record {
+                Ok(record) => self.reports[at].record = record,
+                Err(Failure::Lost | Failure::Refused(_)) => can_turn = false,
+            }
+        }
+        if causes.is_empty() {
+            Ok(())
+        } else {
+            Err(Setback { cause: causes.join("; "), can_turn: can_turn && !plan::is_returning(&self.reports) })
+        }
+    }
+}
+
+fn datastore(goal: Command) -> &'static str {
+    match goal {
+        Command::Switch => "Bramble",
+        Command::Leave => "its embedded etcd",
+    }
+}

@@ -1,0 +1,222 @@
+//! One board's steps from the embedded etcd to Bramble.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::inspect::propose;
+use super::protocol::argument;
+use crate::backup::{Encoding, SnapshotWriter, Target, save, scratch_dir};
+use crate::board::cluster::member::install;
+use crate::board::cluster::pki::certificates;
+use crate::board::cluster::pki::roster::Roster;
+use crate::board::disk::relocate_without_store;
+use crate::board::k3s::model::config::Settings;
+use crate::board::k3s::model::datastore::{Datastore, is_tombstone};
+use crate::board::k3s::model::facts::{self, API_SERVERS};
+use crate::board::k3s::model::handover::{self, DIR, Handover, LogEnd, Stage};
+use crate::board::k3s::model::installation::{Installation, Role};
+use crate::board::k3s::single::enter::back_up;
+use crate::board::k3s::single::facts::{Board, EMBEDDED_ETCD_URL};
+use crate::board::k3s::single::release::discard_conversion;
+use crate::board::k3s::single::rollback::rename;
+use crate::board::k3s::single::{etcd_duties, sqlite};
+use crate::board::machine::folder::{self, CA_CERT, CREATED};
+use crate::board::machine::service::{Service, k3s};
+use crate::board::machine::store::{self, Aside};
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::host::crc32c::crc32c;
+use crate::migrate::{self, EtcdMember, Outcome};
+use crate::net::local::is_local;
+use crate::pb::etcdserverpb::RangeRequest;
+use crate::server::offline::StoppedMember;
+use crate::terminal::Exit;
+
+/// A directory beside k3s's datastore for temporary copies of the data. Dropping it removes them.
+pub struct Scratch(PathBuf);
+
+impl Scratch {
+    /// Names the directory. An interrupted step may have left it.
+    pub fn of(settings: &Settings) -> Scratch {
+        Scratch(settings.server_dir().join("db/bramble-scratch"))
+    }
+
+    /// Creates the directory empty.
+    pub fn create(settings: &Settings) -> Result<Scratch, Exit> {
+        drop(Scratch::of(settings));
+        let scratch = Scratch::of(settings);
+        folder::create_dir(&scratch.0, 0o700).map(|()| scratch)
+    }
+
+    /// Saves the stopped member of `config` as a plain snapshot, with the whole of its log.
+    pub fn save(&self, config: &Config) -> Result<PathBuf, Exit> {
+        let path = self.0.join("snapshot.db");
+        let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
+        save(member.verify()?.view, SnapshotWriter::new(Target::open(&path)?, &path, &Encoding::default())?, &|_, _, _| {})?;
+        Ok(path)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+fn staged_folder() -> PathBuf {
+    Path::new(DIR).join("folder")
+}
+
+/// Keeps the board's folder, so that no later step needs the CA.
+pub fn prepare(record: &mut Handover, files: &[(String, String)]) -> Result<(), Exit> {
+    let dir = staged_folder();
+    Handover::remove()?;
+    folder::create_dir(Path::new(DIR), 0o755)?;
+    folder::create_dir(&dir, 0o700)?;
+    // The time of creation would let the first board found an empty cluster.
+    for (name, text) in files.iter().filter(|(name, _)| name != CREATED && !name.contains('/')) {
+        folder::write(&dir.join(name), text)?;
+    }
+    certificates::check(&dir)?;
+    record.boards = Roster::read(&dir)?.0.boards.iter().map(argument).collect();
+    record.ca = crc32c(folder::read(&dir.join(CA_CERT))?.as_bytes());
+    record.enter(Stage::Prepared)
+}
+
+/// Stops k3s and with it etcd, and gives the service its disk and its settings.
+pub fn hold(record: &mut Handover) -> Result<(), Exit> {
+    // The record of an earlier hold, which the owner has lifted, must not become valid again.
+    record.enter(Stage::Prepared)?;
+    if record.converted.take().is_some() {
+        clear_store(&Service::open("k3s")?)?;
+    }
+    let board = Board::inspect()?;
+    let (dir, proposal) = propose(&board)?;
+    let service = &board.service;
+    clear_store(service)?;
+    handover::hold()?;
+    let member = DataDir::at(&dir).member;
+    let etcd = EtcdMember::open(&member, None, &service.config)?;
+    if etcd.members().len() != record.boards.len() {
+        return Err(Exit::error("etcd's members have changed since the boards were prepared"));
+    }
+    let last = etcd.last_entry();
+    if let Some(place) = &proposal.place {
+        relocate_without_store(place, service)?;
+    }
+    proposal.tuning.without_busy_listener().write(service)?;
+    record.log_end = Some(LogEnd { term: last.term.0, index: last.index.0, ..LogEnd::default() });
+    record.etcd_member = Some(store::first_unused(&member, "old"));
+    record.enter(Stage::Held)
+}
+
+/// Turns the service off, and moves a store that has never served out of its way.
+fn clear_store(service: &Service) -> Result<(), Exit> {
+    service.disable()?;
+    service.stop()?;
+    service.link_data_dir()?;
+    store::move_aside(&service.config.data_dir, service.config.wal_dir.as_deref(), Aside::Unused)?;
+    discard_conversion(&service.config)
+}
+
+/// Converts etcd's member, and then makes that state a cluster of its own. Each conversion is compared with its source.
+pub fn convert(record: &mut Handover) -> Result<(), Exit> {
+    let service = Service::open("k3s")?;
+    let settings = Installation::read()?.settings;
+    clear_store(&service)?;
+    let scratch = Scratch::create(&settings)?;
+    let convert = |from: PathBuf, config: &Config| match migrate::migrate(
+        &migrate::Options { from, ..Default::default() },
+        config,
+        &|_, _, _| {},
+    )?
+    .outcome
+    {
+        Outcome::Migrated { revision, keys, .. } => Ok((revision, keys)),
+        _ => Err(Exit::error("another command has filled the store meanwhile")),
+    };
+    let member = Config { data_dir: scratch.0.join("converted"), wal_dir: None, ..service.restore_config() };
+    let (revision, keys) = convert(settings.server_dir().join("db/etcd"), &member)?;
+    if convert(scratch.save(&member)?, &service.restore_config())? != (revision, keys) {
+        return Err(Exit::error("the new store differs from etcd's data"));
+    }
+    println_lossy!("Converted {keys} keys at revision {revision}, and compared them with the original.");
+    record.converted = Some(revision);
+    record.enter(Stage::Converted)
+}
+
+/// Makes k3s select Bramble. The endpoint comes first, because without one and without its data k3s would found an empty etcd.
+pub fn retire(record: &mut Handover) -> Result<(), Exit> {
+    let service = Service::open("k3s")?;
+    let k3s = Installation::read()?;
+    // Bramble takes etcd's address. `cluster install` adds the other members and the certificates.
+    k3s.drop_in.write(&k3s.drop_in.with_endpoint(EMBEDDED_ETCD_URL))?;
+    if let (Datastore::Etcd(dir), Some(kept)) = (k3s.datastore(&service), &record.etcd_member) {
+        rename(&DataDir::at(&dir).member, kept)?;
+        println_escaped!("Moved etcd's data to {}.", kept.display());
+    }
+    record.enter(Stage::Retired)
+}
+
+/// Installs the folder. `--new-cluster` is safe only on the converted store, so that must still be there.
+pub fn install(record: &mut Handover, founds: bool) -> Result<(), Exit> {
+    if founds && !Service::inspect()?.config.dirs().member.exists() {
+        return Err(Exit::error("the converted store is missing"));
+    }
+    let options = install::Options { new_cluster: founds, no_wait: false, remove: Vec::new(), yes: !founds, dry_run: false };
+    install::install(&staged_folder(), &options)?;
+    record.enter(Stage::Installed)
+}
+
+/// Starts k3s, and waits until this very server has written.
+pub fn start(record: &mut Handover, timeout: Duration) -> Result<(), Exit> {
+    let service = Service::open("k3s")?;
+    let k3s = Installation::read()?;
+    service.enable()?;
+    let revision = service.start_and_ask(&|| service.local_status())?.header.unwrap_or_default().revision;
+    let is_server = matches!(k3s.role, Role::Server(_));
+    if is_server && (k3s.datastore(&service) != Datastore::Bramble || !matches!(facts::ask_for_bootstrap(&service), Ok(Some(_))))
+    {
+        return Err(Exit::error("k3s would not find its cluster in Bramble's store"));
+    }
+    record.has_served = true;
+    record.enter(Stage::Started)?;
+    handover::release()?;
+    if is_server && !k3s::wait_until(timeout, &|| has_written(&service, &k3s.settings, revision)) {
+        return Err(Exit::error(format!("k3s has not come up on Bramble within {timeout:?}: see `sudo journalctl -u k3s`")));
+    }
+    record.enter(Stage::Serving)
+}
+
+/// Whether this board's API server or kubelet has renewed its lease after `revision`.
+fn has_written(service: &Service, settings: &Settings, revision: i64) -> bool {
+    let newer = RangeRequest { min_mod_revision: revision + 1, keys_only: true, ..RangeRequest::default() };
+    let renewed = |prefix: &str| {
+        let found = facts::list(service, prefix, newer.clone()).unwrap_or_default().kvs;
+        Vec::from_iter(found.iter().map(|row| String::from_utf8_lossy(&row.key[prefix.len()..]).into_owned()))
+    };
+    let is_own = |address: &String| {
+        let mut named = ["advertise-address", "node-external-ip"].into_iter().flat_map(|name| settings.list(name, None));
+        address.parse().is_ok_and(is_local) || named.any(|setting| setting.value.split(',').any(|own| own == address))
+    };
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let node = settings.get("node-name").map_or(host.trim(), |name| &name.value).to_lowercase();
+    renewed(API_SERVERS).iter().any(is_own)
+        || renewed(&format!("/registry/leases/kube-node-lease/{node}")).iter().any(String::is_empty)
+}
+
+/// Takes over etcd's duties, and takes a backup.
+pub fn finish(record: &Handover) -> Result<(), Exit> {
+    let _service = Service::open("k3s")?;
+    let k3s = Installation::read()?;
+    if matches!(k3s.role, Role::Server(_)) && !is_tombstone(&k3s.sqlite_path()) {
+        sqlite::retire(&k3s.sqlite_path())?;
+    }
+    // Only a switch has staged a folder.
+    if record.ca != 0 {
+        etcd_duties::assume(&k3s.settings)?;
+    }
+    back_up()?;
+    Handover::remove()
+}

@@ -1,0 +1,215 @@
+//! Reports this board to a coordinator. It changes nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::protocol::{Membership, Report, Server, argument};
+use crate::board::cluster::member::install::check_is_this_board;
+use crate::board::cluster::pki::roster;
+use crate::board::k3s::model::config::{ENDPOINT, Origin, Settings};
+use crate::board::k3s::model::datastore::Datastore;
+use crate::board::k3s::model::facts::API_SERVERS;
+use crate::board::k3s::model::handover::{Handover, Stage};
+use crate::board::k3s::model::installation::{Installation, Role};
+use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::token::Fit;
+use crate::board::k3s::single::Wishes;
+use crate::board::k3s::single::facts::{Board, EMBEDDED_ETCD_URL};
+use crate::board::k3s::single::plan::{self, Own, Switch, board_of};
+use crate::board::k3s::single::proposal::Proposal;
+use crate::board::machine::service::Service;
+use crate::board::remote::membership::{REQUEST_TIMEOUT, describe, resolve};
+use crate::board::remote::probe;
+use crate::config::{Tls, Url};
+use crate::go::format_bytes;
+use crate::host::crc32c::crc32c;
+use crate::host::free_bytes;
+use crate::pb::etcdserverpb::{Member, MemberListRequest, RangeRequest, StatusRequest};
+use crate::server::BOOTSTRAP;
+use crate::terminal::Exit;
+
+/// Beside k3s's datastore, a board may hold two temporary copies of the data, and the new store.
+const COPIES: u64 = 3;
+/// The space for the new store's WAL.
+const WAL_BYTES: u64 = 128 << 20;
+/// The settings that k3s compares when a server joins an etcd. With an external datastore it does not, so they may have drifted.
+const CRITICAL: &str = "cluster-cidr cluster-dns cluster-domain disable disable-cloud-controller disable-helm-controller \
+                        disable-network-policy egress-selector-mode embedded-registry flannel-backend flannel-external-ip \
+                        flannel-ipv6-masq secrets-encryption secrets-encryption-provider service-cidr supervisor-metrics";
+
+/// The board's record. Without one, its settings tell the stage.
+pub fn record() -> Result<Handover, Exit> {
+    if let Some(record) = Handover::read()? {
+        return Ok(record);
+    }
+    Ok(match Service::inspect()?.boards {
+        Some((roster, _)) => Handover::new(Command::Leave, roster.boards.iter().map(argument).collect()),
+        None => Handover::new(Command::Switch, Vec::new()),
+    })
+}
+
+/// Like [`report`], for boards as the command line names them.
+pub fn named(boards: &[String], this: usize) -> Result<Report, Exit> {
+    let boards: Vec<roster::Board> =
+        boards.iter().map(|text| roster::Board::parse(text)).collect::<Result<_, _>>().map_err(Exit::error)?;
+    report(&boards, boards.get(this).ok_or_else(|| Exit::error("the request names no board"))?)
+}
+
+/// Inspects the board `this`, which is one of `boards`.
+pub fn report(boards: &[roster::Board], this: &roster::Board) -> Result<Report, Exit> {
+    check_is_this_board(this)?;
+    for board in boards {
+        resolve(&authority(board, "0")).map_err(|why| Exit::error(format!("{why}. Give the boards as NAME=ADDRESS")))?;
+    }
+    let k3s = Installation::read()?;
+    let server = matches!(k3s.role, Role::Server(_)).then(|| describe_server(&k3s, boards, this)).transpose()?;
+    let is_led_elsewhere = server.as_ref().is_some_and(|server| server.follows.is_none());
+    let mut report =
+        Report { record: record()?, server, membership: None, obstacle: None, details: Vec::new(), risks: Vec::new() };
+    if let Some(url) = fixed_server(&k3s.settings).filter(|_| is_led_elsewhere) {
+        report.risks.push(format!(
+            "k3s's setting `server` names {url}, which is none of the other boards. Unless that leads to any server that is up, remove \
+             it: this board could not join a new etcd"
+        ));
+    }
+    let checked = match report.record.stage {
+        Stage::Etcd => Board::inspect().and_then(|board| check_switch(&board, &mut report)),
+        Stage::Bramble => Board::inspect().and_then(|board| check_leave(&board, &mut report)),
+        _ => Ok(()),
+    };
+    // The coordinator says that for all boards.
+    report.obstacle = checked.err().map(|exit| exit.text.replace(". Nothing was changed", ""));
+    Ok(report)
+}
+
+fn describe_server(k3s: &Installation, boards: &[roster::Board], this: &roster::Board) -> Result<Server, Exit> {
+    let settings = &k3s.settings;
+    let addresses = |authority: &str| resolve(authority).unwrap_or_default().into_iter().map(|address| address.ip());
+    let url = fixed_server(settings).and_then(|url| Url::parse(url.trim_end_matches('/')).ok());
+    let named = Vec::from_iter(url.iter().flat_map(|url| addresses(&url.host)));
+    let is_named = |board: &roster::Board| addresses(&authority(board, "0")).any(|address| named.contains(&address));
+    let value = |name| Vec::from_iter(settings.list(name, None).iter().map(|setting| setting.value.as_str())).join(",");
+    let critical = CRITICAL.split(' ').map(|name| match name {
+        "disable" => (format!("{name}=servicelb"), value(name).contains("servicelb").to_string()),
+        _ => (name.to_owned(), if settings.is_on(name) { value(name) } else { String::new() }),
+    });
+    Ok(Server {
+        authority: authority(this, settings.get("https-listen-port").map_or("6443", |port| &port.value)),
+        has_joined: settings.is_on("server"),
+        follows: boards.iter().position(|board| board.name != this.name && is_named(board)),
+        has_reached: match k3s.datastore(&Service::inspect()?) {
+            Datastore::Bramble => Some(Command::Switch),
+            Datastore::Etcd(_) => Some(Command::Leave),
+            _ => None,
+        },
+        critical: critical.collect(),
+    })
+}
+
+/// The value of `server`, if it overrides the [`join_file`].
+fn fixed_server(settings: &Settings) -> Option<&str> {
+    settings
+        .get("server")
+        .filter(|server| server.origin > Origin::DropIn(join_file(settings)))
+        .map(|server| server.value.as_str())
+}
+
+/// The configuration file that makes k3s join a new etcd.
+pub fn join_file(settings: &Settings) -> PathBuf {
+    settings.drop_in_dir.join("bramble-join.yaml")
+}
+
+fn authority(board: &roster::Board, port: &str) -> String {
+    let host = &board.addresses[0];
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// The directory of the embedded etcd, and the disk and settings of the store that succeeds it.
+pub fn propose(board: &Board) -> Result<(PathBuf, Proposal), Exit> {
+    let step = plan::switch(&board.facts, None, false)?;
+    let (Switch::Convert(Own::Etcd(dir)), None) = (&step, &board.journal) else {
+        return Err(Exit::error("k3s does not run on an embedded etcd: see `sudo bramble k3s status`"));
+    };
+    Ok((dir.clone(), Proposal::for_store(board, &step, Wishes { tls: Some(false), low_wear: Some(false) }, false)?))
+}
+
+fn check_switch(board: &Board, report: &mut Report) -> Result<(), Exit> {
+    let (_, proposal) = propose(board)?;
+    report.details = proposal.details;
+    report.risks.extend(proposal.risks);
+    report.membership = Some(ask_datastore(board, EMBEDDED_ETCD_URL, &board.etcd_tls(), board_of)?);
+    Ok(())
+}
+
+fn check_leave(board: &Board, report: &mut Report) -> Result<(), Exit> {
+    let Installation { settings, drop_in, .. } = &board.k3s;
+    let has_other_endpoint =
+        settings.get_without(ENDPOINT, &drop_in.origin()).is_some() && !drop_in.selects_by_variable(settings);
+    let obstacle = match &board.facts.role {
+        _ if board.store.is_none() => Some("Bramble's store is missing or damaged".into()),
+        Role::Absent | Role::Agent => None,
+        Role::OtherUnit(_) | Role::Kubeadm => Some("the control plane does not run as k3s.service".into()),
+        Role::Server(_) if board.facts.datastore != Datastore::Bramble => Some("k3s does not use Bramble".into()),
+        Role::Server(_) if has_other_endpoint => Some(format!("k3s's own settings have {ENDPOINT} too: remove it")),
+        Role::Server(_) => board.facts.obstacle.clone(),
+    };
+    obstacle.map_or(Ok(()), |obstacle| Err(Exit::error(obstacle)))?;
+    report.membership =
+        Some(ask_datastore(board, &board.service.local_target().url, &board.service.tls, |member| member.name.clone())?);
+    Ok(())
+}
+
+/// Asks this board's member, which needs no quorum. Also checks that a k3s server here could take its data to another store.
+fn ask_datastore(board: &Board, url: &str, tls: &Tls, name: fn(&Member) -> String) -> Result<Membership, Exit> {
+    let silent = |why: String| Exit::error(format!("the datastore does not respond ({why}): start it first"));
+    let mut client = probe::connect(url, tls).map_err(silent)?;
+    let status = client.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe).map_err(silent)?;
+    let listed =
+        client.call_blocking(&MemberListRequest { linearizable: false }, REQUEST_TIMEOUT).map_err(describe).map_err(silent)?;
+    let mut keys = |prefix: &str| {
+        let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
+        let request = RangeRequest {
+            key: prefix.to_owned().into(),
+            range_end,
+            keys_only: true,
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        client.call_blocking(&request, REQUEST_TIMEOUT).map(|found| found.kvs).map_err(describe).map_err(silent)
+    };
+    let settings = &board.k3s.settings;
+    if board.facts.is_installed() {
+        settings.program().map_err(Exit::error)?;
+        if !keys(BOOTSTRAP)?.iter().any(|row| board.facts.tokens.fit(str::from_utf8(&row.key).ok(), true) == Fit::Fits) {
+            return Err(Exit::error("k3s's token does not fit the cluster, as after a rotation: correct it, and restart k3s"));
+        }
+        check_space(&settings.server_dir().join("db"), status.db_size_in_use.unsigned_abs())?;
+    }
+    let header = status.header.unwrap_or_default();
+    Ok(Membership {
+        cluster_id: header.cluster_id,
+        own_id: header.member_id,
+        members: listed.members.iter().map(|member| (member.id, name(member))).collect(),
+        keys: board.facts.is_installed().then(|| checksum_of_keys(settings)),
+        api_servers: keys(API_SERVERS)?.len(),
+    })
+}
+
+fn check_space(dir: &Path, store_bytes: u64) -> Result<(), Exit> {
+    let needed = COPIES * store_bytes + WAL_BYTES;
+    match dir.ancestors().find_map(|dir| free_bytes(dir).ok()).filter(|free| *free < needed) {
+        Some(free) => Err(Exit::error(format!(
+            "{} needs {} of free space, and has {}",
+            dir.display(),
+            format_bytes(needed),
+            format_bytes(free)
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// k3s exits if these files differ from their copies in an external datastore.
+fn checksum_of_keys(settings: &Settings) -> u32 {
+    let read = |name| fs::read(settings.server_dir().join(name)).unwrap_or_default();
+    crc32c(&["tls/server-ca.crt", "tls/client-ca.crt", "cred/encryption-config.json"].map(read).concat())
+}

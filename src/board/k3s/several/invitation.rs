@@ -1,0 +1,61 @@
+//! The things that a further k3s server needs from an existing one: the token, the settings, and the line that installs a matching k3s.
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::Attachment;
+use crate::board::k3s::model::facts::Facts;
+use crate::board::k3s::model::installation::{Installation, Role};
+use crate::board::k3s::model::record::Record;
+use crate::board::k3s::model::state::State;
+use crate::board::k3s::model::token::{Fit, Token};
+use crate::board::machine::folder;
+use crate::board::machine::service::Service;
+use crate::terminal::Exit;
+
+/// The configuration file of an invited server.
+const SETTINGS_FILE: &str = "00-copied-settings.yaml";
+
+/// Only the installer's line may be printed.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Invitation {
+    token: String,
+    /// The text of a configuration file.
+    settings: String,
+    pub installer_line: String,
+}
+
+/// Fails unless this board's k3s uses the store.
+pub fn issue() -> Result<Invitation, Exit> {
+    let service = Service::inspect()?;
+    let k3s = Installation::read()?;
+    let facts = Facts::ask(&k3s, &service);
+    if !facts.is_installed() || State::of(&facts) != State::Switched || facts.fit() != Fit::Fits {
+        return Err(Exit::error("k3s does not run on Bramble"));
+    }
+    let (record, settings) = Record::of(&k3s, &service).for_further_server(&k3s.settings);
+    Ok(Invitation { token: folder::read(&k3s.token_path())?, settings, installer_line: record.installer_line() })
+}
+
+/// Puts the token and the settings where a new server reads them. Returns false, and changes nothing, on a board that has k3s or
+/// kubeadm.
+pub fn accept(Invitation { token, settings, .. }: Invitation) -> Result<bool, Exit> {
+    let k3s = Installation::read()?;
+    let path = k3s.token_path();
+    let tokens = k3s.tokens(&[]);
+    let key = Token::parse(token.as_bytes()).map(|token| token.key);
+    match tokens.configured.or(tokens.file) {
+        _ if k3s.role != Role::Absent => return Ok(false),
+        Some(own) if Some(&own.key) == key.as_ref() => {}
+        Some(_) => {
+            return Err(Exit::error(format!("k3s's settings or {} have another cluster's token: remove it", path.display())));
+        }
+        None => Attachment::new(&path, 0o600, token.into())?.write_to(&path)?,
+    }
+    if !settings.is_empty() {
+        let file = k3s.settings.drop_in_dir.join(SETTINGS_FILE);
+        folder::create_dir(&k3s.settings.drop_in_dir, 0o755)?;
+        folder::write_private(&file, &settings)?;
+        println_escaped!("Copied k3s's settings to {}. Copy any files that they name.", file.display());
+    }
+    Ok(true)
+}

@@ -1,0 +1,153 @@
+//! The messages between the coordinator and a board: one line of JSON each.
+
+use serde::{Deserialize, Serialize};
+
+use super::invitation::Invitation;
+use crate::board::cluster::pki::roster::Board;
+use crate::board::k3s::model::handover::{Handover, Stage};
+use crate::board::k3s::model::journal::Command;
+
+/// The board's first line. Both ends must be of the same release.
+pub const GREETING: &str = concat!("bramble-ready ", env!("CARGO_PKG_VERSION"));
+/// Starts the line with a response. Any other line is for the owner.
+pub const RESPONSE: &str = "bramble-response ";
+
+/// A change to one board. Each can be repeated after an interruption.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Step {
+    /// Has the name and the text of each file in the board's folder.
+    Prepare(Vec<(String, String)>),
+    Hold,
+    Convert,
+    Retire,
+    /// Says whether this board founds the cluster.
+    Install(bool),
+    Start,
+    Finish,
+    Pause,
+    /// Has the revision of the conversion, if it is known.
+    Drain(Option<i64>),
+    Resume,
+    Restore,
+    Revert,
+    Release,
+    /// Has the host and the port of a server that runs the new etcd.
+    Join(String),
+    Clean,
+}
+
+impl Step {
+    /// The stages at which a board accepts the step.
+    pub fn stages(&self) -> &'static [Stage] {
+        use Stage::{
+            Bramble, Converted, Drained, Etcd, Held, Installed, Paused, Prepared, Released, Releasing, Restored, Retired,
+            Reverted, Reverting, Serving, Started,
+        };
+        match self {
+            Step::Prepare(_) => &[Etcd, Prepared],
+            Step::Hold => &[Prepared],
+            Step::Convert => &[Held],
+            Step::Retire => &[Held, Converted],
+            Step::Install(_) => &[Retired],
+            Step::Start => &[Installed, Started],
+            Step::Finish => &[Serving],
+            Step::Pause => &[Installed, Started, Serving, Bramble],
+            Step::Drain(_) => &[Paused],
+            Step::Resume => &[Paused, Drained, Restored],
+            Step::Restore => &[Drained],
+            Step::Revert => &[Prepared, Held, Converted, Retired, Installed, Drained, Reverting],
+            Step::Release => &[Restored, Reverted, Releasing],
+            Step::Join(_) => &[Drained, Restored],
+            Step::Clean => &[Released],
+        }
+    }
+
+    /// A phrase for the progress report.
+    pub fn title(&self) -> &'static str {
+        match self {
+            Step::Prepare(_) => "Copying the certificates",
+            Step::Hold | Step::Pause => "Stopping k3s",
+            Step::Convert => "Converting etcd's data",
+            Step::Retire => "Retiring etcd",
+            Step::Install(true) => "Founding the cluster",
+            Step::Install(false) => "Joining the cluster",
+            Step::Start => "Starting k3s",
+            Step::Finish => "Taking a backup",
+            Step::Drain(_) => "Stopping Bramble",
+            Step::Resume => "Starting Bramble again",
+            Step::Restore => "Restoring Bramble's data into etcd",
+            Step::Revert => "Putting the old etcd back",
+            Step::Release => "Starting k3s with etcd",
+            Step::Join(_) => "Joining etcd",
+            Step::Clean => "Removing Bramble's settings",
+        }
+    }
+}
+
+/// A message to a board. The response is a `Result` with a message as its error.
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    /// Returns a [`Report`], and changes nothing. `this` is the board's place among `boards`.
+    Inspect {
+        boards: Vec<String>,
+        this: usize,
+    },
+    /// Ends the authority of any other coordinator. Returns the board's [`Handover`], as the next request does.
+    Claim,
+    Take {
+        step: Step,
+        wait_secs: u64,
+    },
+    /// Returns an invitation for a further server.
+    Invite,
+    /// Returns whether the board can become one, and now has the token.
+    Accept(Invitation),
+}
+
+/// A board before the command.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Report {
+    pub record: Handover,
+    /// `None` if the board is only a member of Bramble's cluster.
+    pub server: Option<Server>,
+    /// Present at [`Stage::Etcd`] and [`Stage::Bramble`], if the datastore responds.
+    pub membership: Option<Membership>,
+    /// Why the board cannot leave that stage.
+    pub obstacle: Option<String>,
+    /// Sentences for the plan.
+    pub details: Vec<String>,
+    pub risks: Vec<String>,
+}
+
+/// The settings of a k3s server that the plan depends on.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Server {
+    /// The host and the port at which other servers join it.
+    pub authority: String,
+    /// It has the setting `server`, and so depends on another one.
+    pub has_joined: bool,
+    /// The board that this setting names, if Bramble's file cannot override it.
+    pub follows: Option<usize>,
+    /// The command whose goal is its present datastore.
+    pub has_reached: Option<Command>,
+    /// The name and the value of each setting that must match when it joins an etcd.
+    pub critical: Vec<(String, String)>,
+}
+
+/// A member's view of its cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Membership {
+    pub cluster_id: u64,
+    pub own_id: u64,
+    /// The id and the name of each member.
+    pub members: Vec<(u64, String)>,
+    /// A checksum of k3s's CA and encryption keys.
+    pub keys: Option<u32>,
+    pub api_servers: usize,
+}
+
+/// A board as the command line names it.
+pub fn argument(board: &Board) -> String {
+    format!("{}={}", board.name, board.addresses.join(","))
+}

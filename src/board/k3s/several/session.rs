@@ -1,0 +1,134 @@
+//! The connection to one board, on which `bramble k3s step serve` runs as root. ssh and sudo each ask at most once.
+
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _};
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use serde::de::DeserializeOwned;
+
+use super::protocol::{GREETING, RESPONSE, Request};
+use crate::board::cluster::member::install::check_is_this_board;
+use crate::board::cluster::pki::roster::Board;
+use crate::board::remote::ssh::Ssh;
+use crate::terminal::Exit;
+
+/// sudo's prompt, which ends a line.
+const PASSWORD_PROMPT: &str = "bramble-password";
+const MAX_LINE_BYTES: u64 = 1 << 20;
+/// The most lines that are kept for the report of a failure.
+const MAX_KEPT_LINES: usize = 20;
+
+/// Why a request has no result.
+pub enum Failure {
+    /// The board has reported this error.
+    Refused(String),
+    /// The connection has ended, and the board's state is unknown.
+    Lost,
+}
+
+/// A connection. Dropping it ends the board's process, once that has finished its step.
+pub struct Session {
+    pub name: String,
+    child: Child,
+    output: BufReader<ChildStdout>,
+}
+
+impl Session {
+    /// Connects to `board`, without ssh if it is this machine.
+    pub fn open(ssh: &Ssh, board: &Board) -> Result<Session, Exit> {
+        let serve = "bramble k3s step serve";
+        let script =
+            format!(r#"exec 2>&1; [ $(id -u) = 0 ] && exec {serve}; exec sudo -S -p "$(printf "{PASSWORD_PROMPT}\n ")" {serve}"#);
+        let mut command = ssh.session(&board.addresses[0], &script);
+        if check_is_this_board(board).is_ok() {
+            command = Command::new("sh");
+            command.args(["-c", &script]);
+        }
+        let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = spawned.map_err(|error| Exit::error(format!("cannot run ssh: {error}")))?;
+        let output = BufReader::new(child.stdout.take().expect("it is piped"));
+        let mut session = Session { name: board.name.clone(), child, output };
+        session.log_in().map_err(|why| Exit::error(format!("cannot use {}: {why}", board.name)))?;
+        Ok(session)
+    }
+
+    fn log_in(&mut self) -> Result<(), String> {
+        let needed = concat!("it needs ssh, sudo, and the package of Bramble ", env!("CARGO_PKG_VERSION"));
+        let mut last = "there is no connection".to_owned();
+        while let Some(line) = self.read_line() {
+            match line.trim() {
+                GREETING => return Ok(()),
+                other if other.split(' ').next() == GREETING.split(' ').next() => {
+                    return Err(format!("it has another release, and {needed}"));
+                }
+                PASSWORD_PROMPT if !io::stdin().is_terminal() => {
+                    return Err("sudo needs a password: run this on a terminal".into());
+                }
+                PASSWORD_PROMPT => {
+                    let password = rpassword::prompt_password(format!("[sudo] password on {}: ", self.name));
+                    self.write_line(&password.map_err(|error| format!("cannot read the password: {error}"))?);
+                }
+                "" => {}
+                other => other.clone_into(&mut last),
+            }
+        }
+        Err(format!("{needed} ({last})"))
+    }
+
+    /// Sends a request. A failure shows in [`Session::receive`].
+    pub fn send(&mut self, request: &Request) {
+        self.write_line(&crate::json::to_string(request));
+    }
+
+    /// Waits for the response, and prints the board's messages. If it `is_quiet`, it prints only warnings, unless the request fails.
+    pub fn receive<T: DeserializeOwned>(&mut self, is_quiet: bool) -> Result<T, Failure> {
+        let mut kept = Vec::new();
+        let response = loop {
+            let line = self.read_line().ok_or(Failure::Lost)?;
+            match line.strip_prefix(RESPONSE) {
+                Some(json) => break serde_json::from_str::<Result<T, String>>(json).map_err(|_| Failure::Lost)?,
+                None if line.is_empty() => {}
+                None if is_quiet && !line.starts_with("Warning") => {
+                    if kept.len() < MAX_KEPT_LINES {
+                        kept.push(line);
+                    }
+                }
+                None => println_escaped!("  {}: {line}", self.name),
+            }
+        };
+        for line in kept.iter().filter(|_| response.is_err()) {
+            println_escaped!("  {}: {line}", self.name);
+        }
+        response.map_err(Failure::Refused)
+    }
+
+    /// Sends a request, and waits for its result.
+    pub fn call<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, Exit> {
+        self.send(request);
+        self.receive(false).map_err(|failure| Exit::error(self.describe(&failure)))
+    }
+
+    /// A clause about a failure on this board.
+    pub fn describe(&self, failure: &Failure) -> String {
+        match failure {
+            Failure::Refused(why) => format!("on {}, {why}", self.name),
+            Failure::Lost => format!("the connection to {} is lost", self.name),
+        }
+    }
+
+    fn write_line(&mut self, line: &str) {
+        _ = writeln!(self.child.stdin.as_mut().expect("it is piped"), "{line}");
+    }
+
+    fn read_line(&mut self) -> Option<String> {
+        let mut line = Vec::new();
+        (&mut self.output).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).ok().filter(|count| *count > 0)?;
+        Some(String::from_utf8_lossy(&line).trim_end().to_owned())
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        // `wait` closes the input first.
+        _ = self.child.wait();
+    }
+}

@@ -1,0 +1,275 @@
+//! The steps of `k3s switch`.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use super::facts::Board;
+use super::inherit::Wishes;
+use super::plan::{self, Choice, Own, Switch};
+use super::proposal::{self, Proposal};
+use super::{Request, etcd_duties, release, rollback, sqlite};
+use crate::backup::{Destination, Identities, new_cluster};
+use crate::board::backup::{DEFAULT_DIR, back_up_now, installed_destination, move_backups_aside};
+use crate::board::disk::relocate_without_store;
+use crate::board::k3s::model::datastore::{self, Datastore};
+use crate::board::k3s::model::facts::{self, StoreKind, carried_files};
+use crate::board::k3s::model::installation::{EXTRACTED_DIRS, Installation};
+use crate::board::k3s::model::journal::{Command, Journal, Source};
+use crate::board::k3s::model::record::Record;
+use crate::board::k3s::model::{elections, report};
+use crate::board::machine::folder;
+use crate::board::machine::service::{Service, k3s};
+use crate::board::machine::store::{self, Aside, Store, Summary};
+use crate::board::restore::keep_aside;
+use crate::data_dir::DataDir;
+use crate::migrate::{self, EtcdMember, History, Options, Outcome};
+use crate::pb::etcdserverpb::RangeRequest;
+use crate::terminal::progress::with_steps;
+use crate::terminal::{Exit, choose, confirm};
+
+/// Runs the command.
+pub fn run(board: &mut Board, request: &Request) -> Result<(), Exit> {
+    let asks = request.consent.can_ask();
+    let step = match plan::switch(&board.facts, request.choice, asks)? {
+        Switch::Ask => plan::switch(&board.facts, Some(ask(board)?), asks)?,
+        step => step,
+    };
+    let proposal = Proposal::make(board, step, request.wishes, asks)?;
+    let is_wanted = asks || request.wishes != Wishes::default();
+    if has_work(board, &proposal, is_wanted)? {
+        proposal.report(board);
+        if !request.consent.is_given_to(&proposal.risks)? {
+            return Ok(());
+        }
+        confirm("Go ahead?", !asks || !proposal.risks.is_empty())?;
+        carry_out(board, &proposal, request.timeout)?;
+    } else {
+        println_lossy!("k3s is already set to use Bramble.");
+        if is_wanted && !request.consent.dry_run && board.facts.runs_on_store() && needs_tombstone(board) {
+            sqlite::retire(&board.k3s.sqlite_path())?;
+        }
+        if request.choice == Some(Choice::Fresh) && board.facts.is_installed() {
+            println_lossy!("To start afresh, uninstall k3s first.");
+        }
+    }
+    if let Some(offer) = proposal::remaining_offer(board, request.wishes) {
+        println_lossy!("{offer}");
+    }
+    Ok(())
+}
+
+fn ask(board: &Board) -> Result<Choice, Exit> {
+    let Summary { keys, revision, .. } = board.store.clone().unwrap_or_default();
+    println_lossy!(
+        "Bramble's store holds a cluster that k3s does not use: {keys} keys at revision {revision}. No data is deleted."
+    );
+    println_lossy!("a) Continue that cluster (--continue)");
+    match &board.facts.datastore {
+        own if own.is_own() => println_lossy!("b) Move it aside, and keep the cluster that k3s has in {} (--fresh)", own.name()),
+        _ => println_lossy!("b) Move it aside, and start with an empty cluster (--fresh)"),
+    }
+    Ok([Choice::Continue, Choice::Fresh][choose(2)?])
+}
+
+/// A script's plain rerun restarts a working k3s only to turn its elections on. `is_wanted` says that the owner is there, or has
+/// named a setting.
+fn has_work(board: &Board, proposal: &Proposal, is_wanted: bool) -> Result<bool, Exit> {
+    let facts = &board.facts;
+    let is_unsafe = facts.stops_elections && !facts.is_sole_server();
+    let is_broken = board.journal.is_some() || !facts.is_serving || !board.service.tuning.has_its_keys();
+    let is_outdated = proposal.changes_service(board) || board.texts_for_bramble()? != board.k3s.drop_in.texts;
+    Ok(proposal.step != Switch::Adjust || is_unsafe || is_broken || is_wanted && is_outdated)
+}
+
+fn carry_out(board: &mut Board, proposal: &Proposal, timeout: Duration) -> Result<(), Exit> {
+    let mut journal = board.journal.clone().unwrap_or(Journal::new(Command::Switch, board.facts.is_serving));
+    journal.command = Command::Switch;
+    if !matches!(proposal.step, Switch::Adjust | Switch::Convert(_)) {
+        // The datastore that an interrupted run has converted is no way back any more.
+        journal.source = None;
+        journal.copy = None;
+    }
+    let has_worked = proposal.step == Switch::Adjust && board.facts.is_running() && board.journal.is_none();
+    let previous = board.service.tuning.clone();
+    // A k3s that starts replaces this record.
+    let record =
+        Record::find(&carried_files(&board.service)).filter(|_| matches!(proposal.step, Switch::Select | Switch::Continue(_)));
+    let record = record.filter(|_| board.facts.store.bootstrap_key.is_some());
+    journal.save()?;
+    let started = match prepare(board, proposal, &mut journal).and_then(|()| commit(board, proposal, &journal)) {
+        Err(failure) if !has_worked => return Err(release::recover(board, journal, failure)),
+        changed => changed.and_then(|()| start(board, record.as_ref(), timeout)),
+    };
+    let Err(Exit { text, .. }) = started else { return finish(board, journal) };
+    let outcome = if has_worked {
+        rollback::restore_settings(board, journal, &previous)
+    } else {
+        rollback::roll_back(board, journal, timeout)
+    };
+    Err(Exit::error(format!(
+        "{text}. {}",
+        outcome.unwrap_or_else(|Exit { text, .. }| format!("The rollback has failed: {text}"))
+    )))
+}
+
+/// Stops k3s, and gives the service its settings and its store.
+fn prepare(board: &mut Board, proposal: &Proposal, journal: &mut Journal) -> Result<(), Exit> {
+    release::stop_k3s(board)?;
+    board.check_k3s_is_unchanged()?;
+    if !proposal.changes_service(board) {
+        return Ok(());
+    }
+    board.service.stop()?;
+    if matches!(proposal.step, Switch::Convert(_) | Switch::Fresh(_)) {
+        clear_store(board, &proposal.step, journal)?;
+    }
+    if let Some(place) = &proposal.place {
+        relocate_without_store(place, &board.service)?;
+    }
+    proposal.tuning.clone().without_busy_listener().write(&board.service)?;
+    board.service.reread()?;
+    proposal.step.source().map_or(Ok(()), |own| fill_store(board, own, proposal.history, journal))
+}
+
+/// Moves the stopped service's store aside.
+fn clear_store(board: &Board, step: &Switch, journal: &Journal) -> Result<(), Exit> {
+    let config = &board.service.config;
+    board.service.link_data_dir()?;
+    // Clients could write until the stop.
+    let kind = StoreKind::of(&board.service, &Store::inspect(config)?, Some(journal));
+    if matches!(step, Switch::Fresh(_)) {
+        move_backups_aside(&board.service);
+    } else {
+        plan::check_replaceable(kind)?;
+    }
+    if *step == Switch::Fresh(None) {
+        for name in EXTRACTED_DIRS.iter().chain(&["token"]) {
+            keep_aside(&board.k3s.settings.server_dir().join(name))?;
+        }
+    }
+    store::move_aside(
+        &config.data_dir,
+        config.wal_dir.as_deref(),
+        if kind == StoreKind::Empty { Aside::Unused } else { Aside::Old },
+    )?;
+    // The old store has taken its token along.
+    folder::remove(&config.dirs().carried_files())?;
+    if *step == Switch::Fresh(None) {
+        // An empty staging directory only waits for the restore that the owner has declined.
+        _ = fs::remove_dir(config.dirs().staging());
+    }
+    Ok(())
+}
+
+/// Gives the stopped service a verified conversion of `own`, and records that in `journal`.
+fn fill_store(board: &Board, own: &Own, history: History, journal: &mut Journal) -> Result<(), Exit> {
+    let config = board.service.restore_config();
+    let (from, cluster_id, etcd_member) = match own {
+        Own::Sqlite(path) => (path, new_cluster(&config)?.0.cluster_id, None),
+        Own::Etcd(dir) => {
+            let member = DataDir::at(dir).member;
+            let etcd = EtcdMember::open(&member, None, &config)?;
+            plan::check_single_etcd(&etcd.members())?;
+            (dir, etcd.cluster_id(), Some(store::first_unused(&member, "old")))
+        }
+    };
+    journal.copy = Some(cluster_id);
+    journal.save()?;
+    let options = Options { from: from.clone(), ..Options::default() };
+    let report = with_steps(|progress| migrate::migrate_with(&options, &Identities::default(), history, &config, progress))?;
+    let Outcome::Migrated { revision, keys, .. } = report.outcome else {
+        return Err(Exit::error("another command has filled the store meanwhile"));
+    };
+    println_lossy!("Converted {keys} keys at revision {revision}, and compared them with the original.");
+    journal.source = Some(Source { revision, etcd_member });
+    journal.save()
+}
+
+/// Makes the stopped k3s select Bramble.
+fn commit(board: &Board, proposal: &Proposal, journal: &Journal) -> Result<(), Exit> {
+    board.check_k3s_is_unchanged()?;
+    // Once k3s has selected Bramble, a reboot must start it. Until then, an embedded etcd needs its ports.
+    if !matches!(board.facts.datastore, Datastore::Etcd(_)) {
+        board.service.enable()?;
+    }
+    board.k3s.drop_in.write(&board.texts_for_bramble()?)?;
+    println_escaped!("Pointed k3s at Bramble, in {}.", board.k3s.drop_in.path.display());
+    if let Datastore::Etcd(dir) = &board.facts.datastore {
+        let member = DataDir::at(dir).member;
+        let recorded = journal.source.as_ref().and_then(|source| source.etcd_member.clone());
+        let kept = recorded.unwrap_or_else(|| store::first_unused(&member, "old"));
+        rollback::rename(&member, &kept)?;
+        println_escaped!("Moved etcd's data to {}.", kept.display());
+    }
+    // Until here, k3s's own datastore has needed its token and CAs.
+    proposal.files.put_back(&board.service)
+}
+
+/// Starts both services, and waits until k3s writes. `record` describes the k3s that the store's cluster had.
+fn start(board: &Board, record: Option<&Record>, timeout: Duration) -> Result<(), Exit> {
+    let service = &board.service;
+    service.enable()?;
+    let revision = service.start_and_ask(&|| service.local_status())?.header.unwrap_or_default().revision;
+    match (board.facts.is_installed(), record) {
+        (false, None) => println_lossy!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
+        (false, Some(record)) => {
+            println_escaped!("k3s will use Bramble. Next, install it as it was: {}", record.installer_line())
+        }
+        (true, _) => report::print_installer_step(record, service),
+    }
+    if service.boards.is_none() && service.config.initial_cluster.len() > 1 {
+        println_lossy!(
+            "Warning: k3s gets only this member's endpoint. List all members in datastore-endpoint, so that it can fail over."
+        );
+    }
+    if !board.facts.is_installed() {
+        return Ok(());
+    }
+    k3s::start()?;
+    println_lossy!("Waiting for k3s to become ready and to write, for at most {timeout:?}.");
+    let newer = RangeRequest { min_mod_revision: revision + 1, keys_only: true, ..RangeRequest::default() };
+    match k3s::wait_until(timeout, &|| facts::list(service, "/", newer.clone()).is_ok_and(|found| !found.kvs.is_empty())) {
+        true => Ok(()),
+        false => Err(Exit::error(format!("k3s has not come up on Bramble within {timeout:?}: see `sudo journalctl -u k3s`"))),
+    }
+}
+
+/// Before an installation, a playbook may still want to create k3s's directory itself.
+fn needs_tombstone(board: &Board) -> bool {
+    let database = board.k3s.sqlite_path();
+    (board.facts.is_installed() || database.exists()) && !datastore::is_tombstone(&database)
+}
+
+/// Takes k3s's old database out of use, and takes a backup.
+fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
+    if needs_tombstone(board) {
+        sqlite::retire(&board.k3s.sqlite_path())?;
+    }
+    if !board.facts.is_installed() {
+        return journal.remove();
+    }
+    println_lossy!("k3s runs on Bramble.");
+    if board.facts.is_sole_server() {
+        for name in elections::remaining(&Installation::read()?.settings) {
+            println_lossy!("Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there.");
+        }
+    }
+    if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some()) {
+        etcd_duties::assume(&board.k3s.settings)?;
+    }
+    let backed_up = back_up();
+    journal.remove().and(backed_up)
+}
+
+/// Takes the first backup, and says so if it is on the card.
+pub fn back_up() -> Result<(), Exit> {
+    let service = Service::inspect()?;
+    let destination = installed_destination(&service);
+    let backed_up = destination.iter().try_for_each(|_| back_up_now(&service));
+    backed_up.map_err(|Exit { text, .. }| Exit::error(format!("{text}. Remove the cause, and run `sudo bramble backup`")))?;
+    if destination.is_none_or(|destination| matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_DIR))) {
+        println_lossy!("Next, send the backups to another disk or to a bucket: sudo bramble backup DIR|URL");
+    }
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! Takes over the work that k3s does only for its own etcd: the Nodes' finalizers, and the snapshots.
+
+use std::process::{Command, Stdio};
+
+use crate::board::backup::{has_default_backups, take_over};
+use crate::board::k3s::model::config::Settings;
+use crate::board::k3s::model::snapshots::Snapshots;
+use crate::board::machine::service::Service;
+use crate::terminal::Exit;
+
+/// Nothing handles it without the embedded etcd, so `kubectl delete node` would hang.
+const FINALIZER: &str = "wrangler.cattle.io/managed-etcd-controller";
+
+/// Runs once k3s is up on Bramble. It only warns of what it cannot take over.
+pub fn assume(settings: &Settings) -> Result<(), Exit> {
+    if let Err(why) = remove_finalizers(settings) {
+        println_escaped!(
+            "Warning: cannot remove etcd's finalizers: {why}. See \"After an embedded etcd\" in the manual's migration.md."
+        );
+    }
+    let service = Service::inspect()?;
+    if let Some(destination) = Snapshots::of(settings).destination.filter(|_| has_default_backups(&service)) {
+        take_over(&service, destination);
+    }
+    Ok(())
+}
+
+fn remove_finalizers(settings: &Settings) -> Result<(), String> {
+    let kubectl = |args: &[&str]| {
+        let mut command = Command::new("timeout");
+        // The owner's variable may name another cluster.
+        command.args(["60", settings.program()?, "kubectl"]).args(args).env_remove("KUBECONFIG");
+        command.envs(settings.get("write-kubeconfig").map(|file| ("KUBECONFIG", &file.value)));
+        let output = command.stdin(Stdio::null()).output().map_err(|error| format!("cannot run k3s: {error}"))?;
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false => {
+                Err(format!("kubectl has failed: {}", String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default()))
+            }
+        }
+    };
+    let nodes =
+        kubectl(&["get", "nodes", "-o", r#"jsonpath={range .items[*]}{.metadata.name} {.metadata.finalizers}{"\n"}{end}"#])?;
+    let patch = format!(r#"{{"metadata":{{"$deleteFromPrimitiveList/finalizers":["{FINALIZER}"]}}}}"#);
+    for (node, _) in
+        nodes.lines().filter_map(|line| line.split_once(' ')).filter(|(_, finalizers)| finalizers.contains(FINALIZER))
+    {
+        kubectl(&["patch", &format!("node/{node}"), "-p", &patch])?;
+        println_escaped!("Removed etcd's finalizer from the Node {node}.");
+    }
+    Ok(())
+}

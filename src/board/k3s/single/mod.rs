@@ -1,0 +1,68 @@
+//! `k3s switch` and `k3s leave`: move a k3s server's data between its own datastore and Bramble.
+//!
+//! ```text
+//! facts.rs     inspects k3s, the service and its store
+//! plan.rs      decides what a command does
+//! inherit.rs   decides the service's settings
+//! proposal.rs  checks and describes the details of a switch
+//! enter.rs     the steps of `switch`
+//! etcd_duties.rs  takes over what k3s does only for its own etcd
+//! rollback.rs  undoes a switch
+//! leave.rs     the steps of `leave`
+//! release.rs   gives k3s its own datastore, and retires Bramble's copy
+//! sqlite.rs    creates kine's database, or takes it out of use
+//! ```
+//!
+//! The datastore that k3s would select at its next start always has every write. Each command builds and verifies the other copy
+//! while k3s is stopped, and then changes that selection with one rename. A reboot at any point therefore starts k3s on current
+//! data, and a rerun finds its next step from the same selection.
+
+pub mod enter;
+pub mod etcd_duties;
+pub mod facts;
+mod inherit;
+mod leave;
+pub mod plan;
+pub mod proposal;
+pub mod release;
+pub mod rollback;
+pub mod sqlite;
+
+use std::time::Duration;
+
+use super::model::handover::Handover;
+use crate::terminal::{Consent, Exit};
+use facts::Board;
+
+pub use crate::board::k3s::model::journal::Command;
+pub use inherit::Wishes;
+pub use plan::Choice;
+
+/// The arguments of either command.
+pub struct Request {
+    pub command: Command,
+    pub consent: Consent,
+    /// How long k3s may take to become ready and to write.
+    pub timeout: Duration,
+    pub choice: Option<Choice>,
+    pub wishes: Wishes,
+}
+
+impl Request {
+    /// Runs the command.
+    pub fn run(&self) -> Result<(), Exit> {
+        if let Some(record) = Handover::read()? {
+            return Err(Exit::error(format!(
+                "a change of several servers has not finished. Continue it with: {}",
+                record.command_line()
+            )));
+        }
+        let mut board = Board::inspect()?;
+        let outcome = match self.command {
+            Command::Switch => enter::run(&mut board, self),
+            Command::Leave => leave::run(&board, self.consent, self.timeout),
+        };
+        crate::board::k3s::model::report::publish();
+        outcome
+    }
+}

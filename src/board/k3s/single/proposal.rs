@@ -1,0 +1,342 @@
+//! Works out the details of a switch while k3s still runs, and describes them. It changes nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::facts::Board;
+use super::inherit::{self, Offer, Wishes};
+use super::plan::{self, Own, Switch, refused};
+use super::sqlite;
+use crate::backup::{Placement, Staging};
+use crate::board::backup::has_default_backups;
+use crate::board::disk::Place;
+use crate::board::k3s::model::datastore::Datastore;
+use crate::board::k3s::model::facts::{StoreKind, carried_files};
+use crate::board::k3s::model::snapshots::Snapshots;
+use crate::board::k3s::model::state::{self, SWITCH};
+use crate::board::machine::mounts::Mounts;
+use crate::board::machine::service::DISK_VARIABLES;
+use crate::board::machine::service::tuning::{REQUEST_LIMIT, Tuning};
+use crate::board::restore::{Files, Incoming};
+use crate::config::server_config::server_config;
+use crate::data_dir::DataDir;
+use crate::error::Fault;
+use crate::escape::shell_word;
+use crate::go::format_bytes;
+use crate::host::volatility;
+use crate::migrate::{self, History};
+use crate::pending_file::parent;
+use crate::terminal::Exit;
+
+/// A switch that has been checked, but not started.
+pub struct Proposal {
+    pub step: Switch,
+    /// The service's settings afterwards.
+    pub tuning: Tuning,
+    /// The store's new directory, on the disk that has k3s's data.
+    pub place: Option<Place>,
+    pub history: History,
+    /// The files that let k3s continue the store's cluster.
+    pub files: Files,
+    /// The consequences to which the owner must agree.
+    pub risks: Vec<String>,
+    /// The effects on settings and data, one sentence each.
+    pub details: Vec<String>,
+}
+
+impl Proposal {
+    /// `asks` says that the owner will see the plan, and can decline it.
+    pub fn make(board: &Board, step: Switch, wishes: Wishes, asks: bool) -> Result<Proposal, Exit> {
+        board.texts_for_bramble()?;
+        if let Some(Own::Etcd(dir)) = step.source() {
+            plan::check_single_etcd(&board.etcd_members(dir)?)?;
+        }
+        let mut proposal = Proposal::for_store(board, &step, wishes, asks)?;
+        if matches!(step, Switch::Continue(_)) {
+            let bootstrap = board.store.as_ref().and_then(|store| store.bootstrap.as_ref());
+            proposal.files =
+                Files::for_k3s(&board.k3s, Incoming { carried: &carried_files(&board.service), bootstrap, is_same_node: true })?;
+        }
+        if board.facts.store.kind != StoreKind::Shared {
+            proposal.describe_access(board);
+        }
+        proposal.describe_elections(board);
+        proposal.add_risks(board);
+        Ok(proposal)
+    }
+
+    /// The part that concerns only the store: its disk, its settings and its size. A switch of several servers needs no more.
+    pub fn for_store(board: &Board, step: &Switch, wishes: Wishes, asks: bool) -> Result<Proposal, Exit> {
+        if board.service.config.dirs().staging().exists() && board.journal.is_none() && !matches!(step, Switch::Fresh(_)) {
+            return Err(refused("bramble.service awaits the end of a restore or a move"));
+        }
+        let mut proposal = Proposal {
+            step: step.clone(),
+            tuning: board.service.tuning.clone(),
+            place: None,
+            history: History::Keep,
+            files: Files::default(),
+            risks: Vec::new(),
+            details: Vec::new(),
+        };
+        proposal.choose_disk(board, asks)?;
+        proposal.choose_tuning(board, wishes, asks)?;
+        if let Some(own) = step.source() {
+            proposal.check_source(board, own)?;
+        }
+        Ok(proposal)
+    }
+
+    /// Whether the service must stop.
+    pub fn changes_service(&self, board: &Board) -> bool {
+        let replaces_store = matches!(self.step, Switch::Convert(_) | Switch::Fresh(_));
+        // An interrupted run may have written settings that the running service has not read.
+        let is_resumed = board.journal.is_some() && board.facts.store.kind != StoreKind::Shared;
+        replaces_store || is_resumed || self.tuning != board.service.tuning || !self.tuning.has_its_keys()
+    }
+
+    /// Prints the plan.
+    pub fn report(&self, board: &Board) {
+        let uses = |own: &Own| format!("k3s uses {}, in {}.", board.facts.datastore.name(), own.path().display());
+        let convert = "convert and compare k3s's data, start it on Bramble, and take a backup. The old data is kept.";
+        let drop_in = board.k3s.drop_in.path.display();
+        let plan = match &self.step {
+            Switch::Adjust if board.journal.is_some() => {
+                "k3s is already set to use Bramble. Only the end of an interrupted command remains.".into()
+            }
+            Switch::Adjust | Switch::Ask => "k3s is already set to use Bramble. Plan: restart it with these settings.".into(),
+            Switch::Select if board.facts.store.bootstrap_key.is_none() && board.facts.datastore == Datastore::None => {
+                format!("k3s has no data yet. Plan: point it at Bramble, in {drop_in}.")
+            }
+            Switch::Select => format!("Plan: point k3s at the cluster in Bramble's store, in {drop_in}."),
+            Switch::Convert(own) => format!("{}\nPlan: stop k3s, {convert}", uses(own)),
+            Switch::Continue(_) => "Plan: continue the cluster in Bramble's store. To start afresh instead, add --fresh.".into(),
+            Switch::Fresh(Some(own)) => format!("{}\nPlan: stop k3s, move Bramble's store aside, {convert}", uses(own)),
+            Switch::Fresh(None) => "Plan: move Bramble's store and k3s's CAs aside, so that k3s founds a new cluster.".into(),
+        };
+        for line in plan.lines() {
+            println_escaped!("{line}");
+        }
+        for detail in &self.details {
+            println_escaped!("- {detail}");
+        }
+        self.files.report();
+    }
+
+    fn data_dir<'a>(&'a self, board: &'a Board) -> &'a Path {
+        self.place.as_ref().map_or(&board.service.config.data_dir, |place| &place.dir)
+    }
+
+    /// Keeps the data on k3s's disk, unless the owner has chosen one for the store.
+    fn choose_disk(&mut self, board: &Board, asks: bool) -> Result<(), Exit> {
+        let config = &board.service.config;
+        let data = existing_part(&self.step.source().map_or(board.k3s.sqlite_path(), |own| own.path().to_owned()));
+        let store = existing_part(&config.data_dir);
+        let mounts = Mounts::current()?;
+        let is_apart = |one: &Path, other: &Path| {
+            Placement::of(one).zip(Placement::of(other)).is_some_and(|(one, other)| !one.shares_file_system(&other))
+        };
+        let Some(mount) = mounts.holding(&data).filter(|_| is_apart(&data, &store) && volatility(&data).is_none()) else {
+            return Ok(());
+        };
+        let command = format!("sudo bramble disk {}", shell_word(&mount.point));
+        let is_chosen = Path::new(DISK_VARIABLES).exists() || config.wal_dir.is_some() || is_apart(&store, Path::new("/var/lib"));
+        if is_chosen || self.step.source().is_none() {
+            self.details.push(format!("The store stays in {}. To move it to k3s's disk: {command}", config.data_dir.display()));
+            return Ok(());
+        }
+        let is_within_k3s = mount.point.starts_with(existing_part(parent(&board.k3s.settings.server_dir())));
+        match Place::resolve(&mount.point) {
+            Ok(place) if DataDir::at(&place.found).member.exists() => {
+                return Err(refused(&format!("k3s's disk has a store of Bramble, which may be newer: run `{command}` first")));
+            }
+            Ok(_) if is_within_k3s && !asks => self.risks.push(format!(
+                "the data moves to {}, because k3s's uninstaller would empty its disk. To keep it there nevertheless: {command}",
+                config.data_dir.display()
+            )),
+            Ok(place) => {
+                self.details.push(format!("The data stays on its disk, in {}.", place.dir.display()));
+                if is_within_k3s {
+                    self.risks
+                        .push("the disk is mounted within k3s's directory, so k3s's uninstaller would delete the store".into());
+                }
+                place.warn_unless_in_fstab()?;
+                self.place = Some(place);
+            }
+            Err(Exit { text, .. }) => self.risks.push(format!(
+                "the data moves from k3s's disk to {}, because {text}. To choose a disk first: sudo bramble disk DIR",
+                config.data_dir.display()
+            )),
+        }
+        Ok(())
+    }
+
+    fn choose_tuning(&mut self, board: &Board, mut wishes: Wishes, asks: bool) -> Result<(), Exit> {
+        let present = &board.service.tuning;
+        if board.service.boards.is_some() && wishes.tls.take() == Some(false) {
+            return Err(refused("this board is a member of a Bramble cluster, which always uses mutual TLS"));
+        }
+        let conflict = tls_conflict(board);
+        if let Some(conflict) =
+            conflict.as_ref().filter(|_| wishes.tls.is_some_and(|tls| tls != present.tls || tls && board.facts.is_open))
+        {
+            // Settings that have no effect can always be removed.
+            if wishes.tls == Some(true) || board.facts.obstacle.is_some() {
+                return Err(refused(&format!("the TLS settings cannot be changed, because {conflict}")));
+            }
+        }
+        if board.facts.store.kind == StoreKind::Shared {
+            return match wishes.low_wear {
+                Some(true) => Err(refused("this board is a member of a Bramble cluster, which syncs every write")),
+                Some(false) | None => Ok(()),
+            };
+        }
+        let offer = if asks { offer(board, self.data_dir(board)) } else { Offer::default() };
+        self.tuning = inherit::tuning(present, wishes, offer);
+        if matches!(self.step.source(), Some(Own::Etcd(_))) || board.k3s.has_had_etcd() && !present.is_present() {
+            let dropped = inherit::add_etcd_settings(&mut self.tuning, &board.k3s.settings);
+            let Snapshots { variables, destination, missing } = Snapshots::of(&board.k3s.settings);
+            self.tuning.variables.extend(variables.into_iter().map(|(name, value)| (name.to_owned(), value)));
+            let destination = destination.filter(|_| self.step.source().is_some() && has_default_backups(&board.service));
+            let place = destination.map(|place| format!(", and sends them to {place} with a log of the changes in between"));
+            self.details.push(format!("k3s's etcd snapshots end. Bramble takes backups instead{}.", place.unwrap_or_default()));
+            self.details.extend(missing.iter().map(|setting| format!("Not carried over: {setting}")));
+            self.details.extend(dropped.iter().map(|flag| format!("Not carried over: the etcd-arg {flag}.")));
+        }
+        self.describe_variables(board);
+        Ok(())
+    }
+
+    fn describe_access(&mut self, board: &Board) {
+        let present = &board.service.tuning;
+        // A listener of the owner's overrides the one with TLS.
+        if self.tuning.tls && !(present.tls && board.facts.is_open) {
+            self.details.push(
+                "Only root can use the store, by mutual TLS (--tls). If other programs here use it without a certificate, add --no-tls.".into(),
+            );
+        } else if board.facts.is_open || present.tls {
+            self.details
+                .push("Every user of this board, and every pod on its network, can read and change Kubernetes's Secrets.".into());
+        }
+        self.details.extend(self.tuning.low_wear.then(|| {
+            "The disk is spared (--low-wear): a power cut can lose the last 30 s of Kubernetes's leases and events, and recent file \
+             times, but nothing else. To sync every write, add --no-low-wear."
+                .to_owned()
+        }));
+        if present.low_wear && !self.tuning.low_wear {
+            self.details.push("Every write is synced again.".to_owned());
+        }
+    }
+
+    fn describe_variables(&mut self, board: &Board) {
+        let present = &board.service.tuning;
+        for (name, value) in self.tuning.variables.iter().filter(|(name, value)| present.variables.get(*name) != Some(value)) {
+            self.details.push(match owners_value(board, name).filter(|own| own != value) {
+                Some(own) => format!("The service keeps its setting {name}={own}, instead of {value}."),
+                None if (name.as_str(), value.as_str()) == REQUEST_LIMIT => "Objects may take up to 2 MiB, as on SQLite.".into(),
+                None => format!("The service gets {name}={value}."),
+            });
+        }
+    }
+
+    fn describe_elections(&mut self, board: &Board) {
+        if board.facts.is_sole_server() {
+            self.details.push("Leader elections are off, and k3s's own is slow, until other servers can reach the store.".into());
+        } else {
+            self.details.push(
+                "Leader elections are on, because other servers can reach the store. A stall of 10 s then restarts k3s.".into(),
+            );
+        }
+    }
+
+    /// Checks what can be checked while k3s runs.
+    fn check_source(&mut self, board: &Board, own: &Own) -> Result<(), Exit> {
+        let quota = self.quota(board);
+        let bytes = match own {
+            Own::Sqlite(path) => {
+                fs::metadata(path).map_err(|error| Fault::io("read", path, &error))?;
+                if let Some(program) = sqlite::other_reader(path, board.k3s.unit.as_ref()) {
+                    return Err(refused(&format!("{program} has k3s's database open: stop it first")));
+                }
+                self.details.extend(quota.map(|quota| format!("Unlike SQLite, the store has a quota: {}.", format_bytes(quota))));
+                sqlite::size(path)
+            }
+            Own::Etcd(dir) => DataDir::at(dir).db.metadata().map_or(0, |db| db.len()),
+        };
+        let data_dir = self.data_dir(board);
+        let check_space = |bytes| migrate::check_space(data_dir, bytes, quota);
+        if check_space(0).is_err() {
+            return Err(refused(&format!("the disk of {} is full", data_dir.display())));
+        }
+        Staging::check_replaceable(data_dir)?;
+        let (history, sentence) = plan::history(own, bytes, check_space(bytes).is_ok());
+        self.history = history;
+        self.details.insert(0, sentence);
+        Ok(())
+    }
+
+    /// The quota that the service will have.
+    fn quota(&self, board: &Board) -> Option<u64> {
+        let name = "ETCD_QUOTA_BACKEND_BYTES";
+        let inherited = self.tuning.variables.get(name).filter(|_| owners_value(board, name).is_none());
+        let config = inherited.and_then(|value| server_config(&[], &[(name.into(), value.clone())]).ok());
+        config.as_ref().unwrap_or(&board.service.config).quota_backend_bytes
+    }
+
+    fn add_risks(&mut self, board: &Board) {
+        let facts = &board.facts;
+        if self.step.source().is_some() || facts.is_running() && board.journal.is_none() {
+            self.risks.push("Kubernetes's API is down meanwhile".into());
+        }
+        if matches!(self.step.source(), Some(Own::Sqlite(_))) && !sqlite::is_installed() {
+            self.risks.push(format!(
+                "if k3s fails after its first write, only the sqlite3 program can take it back: {}",
+                sqlite::INSTALL
+            ));
+        }
+        if matches!(self.step, Switch::Continue(Some(_))) || facts.serves_sqlite && self.step.source().is_none() {
+            self.risks.push("k3s's own datastore is moved aside, and Kubernetes loses the changes that only it has".into());
+        }
+        if matches!(self.step, Switch::Fresh(_)) {
+            let keys = board.store.as_ref().map_or(0, |store| store.keys);
+            self.risks.push(format!("Kubernetes loses the store's {keys} keys. The old store and its backups are kept"));
+        } else if let Some(obstacle) = state::token_obstacle(facts.fit()).filter(|_| self.step == Switch::Select) {
+            self.details.push(format!("{obstacle} before you install k3s. Otherwise it will not start."));
+        }
+    }
+}
+
+/// The command that applies what a plan with a question would have included, and `wishes` have not declined.
+pub fn remaining_offer(board: &Board, wishes: Wishes) -> Option<String> {
+    let present = &board.service.tuning;
+    let offered = inherit::tuning(present, wishes, offer(board, &board.service.config.data_dir));
+    let gains = [
+        (offered.tls && !present.tls, "close the store to other users", " --tls"),
+        (offered.low_wear && !present.low_wear, "spare the card", " --low-wear"),
+    ];
+    let (aims, flags): (Vec<&str>, String) = gains.into_iter().filter(|gain| gain.0).map(|(_, aim, flag)| (aim, flag)).unzip();
+    (!aims.is_empty() && board.service.boards.is_none()).then(|| format!("To {}: {SWITCH}{flags}", aims.join(" and ")))
+}
+
+/// An embedded etcd syncs every write, and SQLite does not.
+fn offer(board: &Board, data_dir: &Path) -> Offer {
+    let is_card = Placement::of(&existing_part(data_dir)).is_some_and(|placement| placement.is_card());
+    Offer { tls: tls_conflict(board).is_none(), low_wear: is_card && !board.k3s.has_had_etcd() }
+}
+
+/// Why mutual TLS on loopback would have no effect, or would lock k3s out, as a clause.
+fn tls_conflict(board: &Board) -> Option<String> {
+    let variable = Tuning::tls_conflict(&board.service).map(|name| format!("bramble.service sets {name}"));
+    let others = (!board.facts.is_sole_server()).then(|| "other servers use the store".to_owned());
+    variable.or(board.facts.obstacle.clone()).or(others)
+}
+
+/// The value of a variable that the service has from elsewhere than its tuning.
+fn owners_value<'a>(board: &'a Board, name: &str) -> Option<&'a str> {
+    board.service.variable(name).filter(|value| board.service.tuning.variables.get(name).is_none_or(|own| own != value))
+}
+
+/// The resolved form of `path`, or of its closest ancestor that exists.
+fn existing_part(path: &Path) -> PathBuf {
+    path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default()
+}

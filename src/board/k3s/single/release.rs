@@ -1,0 +1,133 @@
+//! The steps that `leave` and the rollback of `switch` share: gives k3s its own datastore, and retires Bramble's copy.
+
+use std::fs;
+
+use super::facts::Board;
+use super::sqlite;
+use crate::backup::{Backup, MemberState, Staging, scratch_dir};
+use crate::board::k3s::model::datastore::{self, Datastore, SQLITE_ENDPOINT};
+use crate::board::k3s::model::drop_in;
+use crate::board::k3s::model::facts::StoreKind;
+use crate::board::k3s::model::journal::Journal;
+use crate::board::k3s::model::token::Fit;
+use crate::board::machine::service::k3s;
+use crate::board::machine::service::tuning::Tuning;
+use crate::board::machine::store::Store;
+use crate::config::Config;
+use crate::error::Fault;
+use crate::terminal::Exit;
+use crate::terminal::progress::{with_elapsed, with_progress};
+
+/// Stops k3s, if it is installed.
+pub fn stop_k3s(board: &Board) -> Result<(), Exit> {
+    if board.facts.is_installed() {
+        println_lossy!("Stopping k3s. Its pods keep running.");
+        k3s::stop()?;
+    }
+    Ok(())
+}
+
+/// Stops k3s, and then the service, so that no write follows.
+pub fn stop_both(board: &Board) -> Result<(), Exit> {
+    stop_k3s(board)?;
+    board.service.stop()
+}
+
+fn start_k3s(board: &Board) -> Result<(), Exit> {
+    if board.facts.is_installed() { k3s::start() } else { Ok(()) }
+}
+
+/// Starts k3s again after the failure of a step, on the datastore that it selects now. Returns the error to report.
+pub fn recover(board: &Board, journal: Journal, failure: Exit) -> Exit {
+    let facts = &board.facts;
+    // k3s would start on an empty database, or on the one that an earlier switch has converted.
+    let lacks_newest_data = match facts.datastore {
+        Datastore::None => facts.fit() != Fit::NoCluster,
+        Datastore::Sqlite(_) => facts.fit() == Fit::Fits && facts.store.kind != StoreKind::Copy && !facts.serves_sqlite,
+        _ => false,
+    };
+    let outcome = board.datastore_now().and_then(|datastore| match datastore {
+        Datastore::Bramble => {
+            let started = board.service.enable().and_then(|()| board.service.start_in_background());
+            start_k3s(board).and(started).map(|()| "k3s is set to use Bramble")
+        }
+        _ if datastore == Datastore::Missing || lacks_newest_data => board
+            .service
+            .start_in_background()
+            .map(|()| "k3s stays stopped, and its pods keep running. Remove the cause, and repeat this"),
+        _ => finish(board, journal).map(|()| "k3s keeps its own datastore"),
+    });
+    Exit::error(format!("{}. {}", failure.text, outcome.map_or_else(|second| format!("Also, {}", second.text), str::to_owned)))
+}
+
+/// Reads the stopped service's store.
+pub fn read_store(board: &Board) -> Result<Backup, Exit> {
+    let config = &board.service.config;
+    let scratch = scratch_dir(&config.data_dir);
+    let state = with_elapsed("Reading the store", || MemberState::read(&config.data_dir, config.wal_dir.as_deref(), &scratch))?;
+    if let Some(cause) = &state.corruption {
+        return Err(Exit::error(format!("Bramble's store is damaged: {cause}")));
+    }
+    Ok(with_progress(|progress| state.into_backup(&scratch, progress))?)
+}
+
+/// Replaces k3s's SQLite database with the stopped service's data.
+pub fn export_to_sqlite(board: &Board) -> Result<(), Exit> {
+    sqlite::replace(&board.k3s.sqlite_path(), &read_store(board)?)
+}
+
+/// Makes k3s select SQLite.
+pub fn select_sqlite(board: &Board) -> Result<(), Exit> {
+    let drop_in = &board.k3s.drop_in;
+    let (_, is_named) = datastore::sqlite_target(&board.k3s.settings, &drop_in.origin());
+    drop_in.write(&if is_named { drop_in.with_endpoint(SQLITE_ENDPOINT) } else { drop_in.without_datastore() })
+}
+
+/// Starts k3s, which has selected its own datastore, and moves a store that is only a copy out of the service's way.
+pub fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
+    let service = &board.service;
+    let config = &service.config;
+    let is_etcd = match board.datastore_now()? {
+        Datastore::Bramble => return Err(Exit::error("k3s's settings have changed meanwhile. Run this command again")),
+        datastore => matches!(datastore, Datastore::Etcd(_)),
+    };
+    if board.facts.store.kind == StoreKind::Shared {
+        return start_k3s(board).and_then(|()| journal.remove());
+    }
+    service.stop()?;
+    // The embedded etcd needs Bramble's ports.
+    let keeps_service = journal.keeps_service && !is_etcd;
+    if !keeps_service {
+        service.disable()?;
+    }
+    if is_etcd {
+        board.k3s.drop_in.write(&board.k3s.drop_in.without_datastore())?;
+    }
+    drop_in::write_unit("")?;
+    start_k3s(board)?;
+    let kind = StoreKind::of(service, &Store::inspect(config)?, Some(&journal));
+    if kind == StoreKind::Copy {
+        service.move_store_aside()?;
+    }
+    // A store that still holds a cluster stays closed.
+    if matches!(kind, StoreKind::Copy | StoreKind::Empty) {
+        Tuning::default().write(service)?;
+    }
+    if journal.copy.is_some() {
+        discard_conversion(config)?;
+    }
+    if keeps_service {
+        service.start_in_background()?;
+    }
+    journal.remove()
+}
+
+/// Removes the files of an interrupted conversion. The server would refuse to start on their empty directory too.
+pub fn discard_conversion(config: &Config) -> Result<(), Exit> {
+    let staging = config.dirs().staging();
+    if staging.exists() && !config.dirs().member.exists() {
+        drop(Staging::create(&config.data_dir, config.wal_dir.as_deref())?);
+        fs::remove_dir(&staging).map_err(|error| Fault::io("remove", &staging, &error))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,15 @@
+//! This board's files, disks, services and store.
+//!
+//! ```text
+//! folder.rs  the names in a board's folder, and atomic writes
+//! mounts.rs  the mounted file systems
+//! access.rs  the service's user, and its access to other disks
+//! store/     inspects a store, and moves it aside
+//! service/   the systemd service: its state, its settings and its restart
+//! ```
+
+pub mod access;
+pub mod folder;
+pub mod mounts;
+pub mod service;
+pub mod store;

@@ -1,0 +1,120 @@
+//! Finds the causes of an outage that neither systemd nor the server reports. It changes nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::board::k3s::model::datastore::Datastore;
+use crate::board::k3s::model::facts::StoreKind;
+use crate::board::k3s::model::handover::{Handover, UNFINISHED};
+use crate::board::k3s::model::journal::Journal;
+use crate::board::k3s::model::report::Assessment;
+use crate::board::k3s::model::state::SWITCH;
+use crate::board::machine::mounts::Mounts;
+use crate::board::machine::service::{DISK_VARIABLES, Unit};
+use crate::board::restore::unfinished_command;
+use crate::data_dir::DataDir;
+use crate::escape::shell_word;
+use crate::server::InstalledRoster;
+
+/// A cause, with the fields of a finding.
+pub struct Cause {
+    pub id: &'static str,
+    pub message: String,
+    pub command: String,
+}
+
+/// Why the service has no store to open. Only root can see an unfinished restore.
+pub fn missing_store(unit: &Unit) -> Option<Cause> {
+    let dir = PathBuf::from(unit.variable("ETCD_DATA_DIR").ok()??);
+    // systemd links the directory into /var/lib/private, where only root could resolve it.
+    let dir = fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir);
+    let dirs = DataDir::at(&dir);
+    missing_mount(&dir).or_else(unfinished_switch).or_else(|| unfinished_move(&dirs)).or_else(|| unfinished_restore(&dirs))
+}
+
+/// Why a stopped service is not simply to be started: k3s has a datastore of its own. Only root can see that.
+pub fn unused_service() -> Option<Cause> {
+    let facts = Assessment::take().ok()?.facts.filter(|facts| facts.is_installed() && facts.is_local)?;
+    let advice = match facts.datastore {
+        Datastore::Etcd(_) => "Do not start it, because it would take etcd's ports",
+        Datastore::Sqlite(_) if facts.store.kind == StoreKind::Empty => "Nothing is wrong, unless k3s should use Bramble",
+        _ => return None,
+    };
+    let message = format!("bramble.service is off, and k3s uses {}. {advice}.", facts.datastore.name());
+    Some(Cause { id: "service-stopped", message, command: SWITCH.into() })
+}
+
+/// Why a starting member waits in vain for the others.
+pub fn changed_address() -> Option<Cause> {
+    let (message, command) = InstalledRoster::read()?.moved()?.advice();
+    Some(Cause { id: "address-changed", message, command })
+}
+
+fn missing_mount(dir: &Path) -> Option<Cause> {
+    let unmounted = unmounted_above(dir, &Mounts::configured().ok()?, &Mounts::current().ok()?);
+    let (advice, command) = match unmounted {
+        Some(point) => ("plug it in, and mount it", format!("sudo mount {} && sudo systemctl start bramble", shell_word(&point))),
+        None if Path::new(DISK_VARIABLES).exists() && matches!(dir.try_exists(), Ok(false)) => {
+            ("plug it in, correct its line in /etc/fstab, and reboot", "lsblk --fs".to_owned())
+        }
+        None => return None,
+    };
+    let message = format!(
+        "bramble.service cannot start, because the disk with {} is not mounted: {advice}. If it is dead, see \"Data on another \
+         disk\" in the manual.",
+        dir.display()
+    );
+    Some(Cause { id: "mount-missing", message, command })
+}
+
+/// The outermost mount point on the path to `dir` that `fstab` lists and `mounts` does not.
+fn unmounted_above(dir: &Path, fstab: &Mounts, mounts: &Mounts) -> Option<PathBuf> {
+    let is_mounted = |point: &PathBuf| {
+        let point = fs::canonicalize(point).unwrap_or_else(|_| point.clone());
+        // An automount point is listed even while its disk is absent.
+        mounts.0.iter().any(|mount| mount.point == point && mount.kind != "autofs")
+    };
+    fstab.above(dir).map(|mount| mount.point.clone()).filter(|point| !is_mounted(point)).min()
+}
+
+fn unfinished_switch() -> Option<Cause> {
+    if let Ok(Some(record)) = Handover::read() {
+        return Some(Cause { id: "switch-unfinished", message: UNFINISHED.into(), command: record.command_line() });
+    }
+    let message =
+        "bramble.service is down, because a change of k3s's datastore has not finished: unless it still runs, repeat it.";
+    Some(Cause { id: "switch-unfinished", message: message.into(), command: Journal::read().ok()??.command.line().into() })
+}
+
+fn unfinished_move(dirs: &DataDir) -> Option<Cause> {
+    let target = fs::read_link(dirs.moved_link()).ok().filter(|_| !dirs.member.exists())?;
+    let message = format!("bramble.service has no store, because its move to {} has not finished: repeat it.", target.display());
+    Some(Cause { id: "move-unfinished", message, command: format!("sudo bramble disk {}", shell_word(&target)) })
+}
+
+fn unfinished_restore(dirs: &DataDir) -> Option<Cause> {
+    let has_no_store = dirs.staging().exists() && !dirs.member.exists();
+    let (advice, command) = match has_no_store.then(unfinished_command)? {
+        Some(command) => ("a restore has not finished: unless it still runs, repeat it", command),
+        // `bramble disk` leaves this state when it gives up a dead disk.
+        None if InstalledRoster::read().is_some_and(|roster| roster.boards.len() > 1) => {
+            ("it awaits its data: copy that from the other boards", "sudo bramble cluster rejoin".to_owned())
+        }
+        None => ("it awaits its data: restore a backup", "sudo bramble restore".to_owned()),
+    };
+    Some(Cause { id: "restore-unfinished", message: format!("bramble.service has no store, because {advice}."), command })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_absent_mounts_above_the_store_count() {
+        let fstab = "a / ext4 rw\n#b /m ext4 rw\nc /m/usb vfat rw\nUUID=d\t/m/my\\040ssd/ ext4 nofail\ne none swap sw\n";
+        let find = |dir: &str, mounts: &str| unmounted_above(Path::new(dir), &Mounts::parse(fstab), &Mounts::parse(mounts));
+        assert_eq!(find("/m/my ssd/store", "s /m/my\\040ssd autofs rw").unwrap(), Path::new("/m/my ssd"));
+        assert_eq!(find("/m/my ssd/store", "d /m/my\\040ssd ext4 rw"), None);
+        assert_eq!(find("/m/usb2/store", ""), None);
+    }
+}

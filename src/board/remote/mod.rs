@@ -1,0 +1,13 @@
+//! Requests to members, and commands on other boards.
+//!
+//! ```text
+//! membership.rs  finds the running cluster, and changes its members
+//! probe.rs       asks members that may have no quorum
+//! waiting.rs     asks members that wait at startup
+//! ssh.rs         runs commands on other boards
+//! ```
+
+pub mod membership;
+pub mod probe;
+pub mod ssh;
+pub mod waiting;
