@@ -19,7 +19,7 @@ use heed::types::Bytes as Raw;
 use heed::{Database, Env, WithoutTls};
 use self_cell::self_cell;
 
-use super::ledger::Ledger;
+use super::ledger::PageLedger;
 use crate::error::Fault;
 
 pub use error::WriteError;
@@ -46,7 +46,7 @@ self_cell!(
 /// One opening of the file. Reopening it, as defragmentation does, starts a new generation.
 struct Generation {
     lmdb: Lmdb,
-    ledger: Arc<Ledger>,
+    ledger: Arc<PageLedger>,
 }
 
 impl Generation {
@@ -131,7 +131,7 @@ impl Backend {
     }
 
     /// The ledger of the current file. Holding it does not delay a reopening.
-    fn ledger(&self) -> Result<Arc<Ledger>, Fault> {
+    fn ledger(&self) -> Result<Arc<PageLedger>, Fault> {
         Ok(self.generation()?.ledger.clone())
     }
 

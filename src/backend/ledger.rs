@@ -43,7 +43,7 @@ pub(super) type Version = Arc<OnceLock<Option<Meta>>>;
 type Expectation<'a> = &'a dyn Fn(&Summary, Meta) -> Result<Option<Digest>, StaleSeal>;
 
 /// The expected contents of one checkpoint file. Only the holder of the backend's write lock changes it.
-pub(super) struct Ledger {
+pub(super) struct PageLedger {
     /// The file's name in faults.
     path: PathBuf,
     file: File,
@@ -64,24 +64,24 @@ struct LastCommit {
     free_list_pages: Vec<u64>,
 }
 
-impl Ledger {
+impl PageLedger {
     /// Verifies the meta pages, all branch pages, the free list, and the tables before the rows of
     /// the file at `path`. Faults call it `name`.
-    pub fn open(path: &Path, name: &Path, head: Option<&Head>) -> Result<Ledger, Fault> {
+    pub fn open(path: &Path, name: &Path, head: Option<&Head>) -> Result<PageLedger, Fault> {
         let file = File::open(path).map_err(|e| Fault::io("open", path, &e))?;
-        let ledger = Ledger::new(file, name, &|found, meta| found.expected(meta, head))?;
+        let ledger = PageLedger::new(file, name, &|found, meta| found.expected(meta, head))?;
         head.map_or(Ok(()), |head| ledger.check_is_not_behind(head))?;
         Ok(ledger)
     }
 
     /// Verifies all of a compacted copy of this ledger's file, and returns the copy's ledger.
-    pub fn verify_copy(&self, copy: File) -> Result<Ledger, Fault> {
+    pub fn verify_copy(&self, copy: File) -> Result<PageLedger, Fault> {
         let digest = self.verified_digest()?;
-        let ledger = Ledger::new(copy, &self.path, &|_, _| Ok(Some(digest)))?;
+        let ledger = PageLedger::new(copy, &self.path, &|_, _| Ok(Some(digest)))?;
         ledger.verified_digest().map(|_| ledger)
     }
 
-    fn new(file: File, path: &Path, expected: Expectation<'_>) -> Result<Ledger, Fault> {
+    fn new(file: File, path: &Path, expected: Expectation<'_>) -> Result<PageLedger, Fault> {
         let meta = Meta::newest(path, &file)?;
         let mut found = Summary::default();
         let mut observer = ();
@@ -108,7 +108,7 @@ impl Ledger {
             is_verified: false,
             free_list_pages: Vec::new(),
         };
-        Ok(Ledger { path: path.to_owned(), file, last: Mutex::new(last), sums: RwLock::default() })
+        Ok(PageLedger { path: path.to_owned(), file, last: Mutex::new(last), sums: RwLock::default() })
     }
 
     /// Fails if the file holds the later commit of `head`, but has lost its meta page.

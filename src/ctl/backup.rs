@@ -7,7 +7,7 @@ use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
 use super::session::check_is_local;
-use crate::board::backup::{self, Request};
+use crate::board::backup::{self, BackupArgs};
 use crate::config::lossless;
 use crate::terminal::Consent;
 
@@ -51,7 +51,7 @@ impl Run for Backup {
             return Err(Exit::bad_feature("backup supports only --write-out=simple"));
         }
         let Backup { destination, recipient, no_encryption, off, dry_run, yes, refresh_files, save_stopped } = self;
-        let request = Request { destination, recipient, no_encryption, off, consent: Consent { dry_run, yes } };
+        let request = BackupArgs { destination, recipient, no_encryption, off, consent: Consent { dry_run, yes } };
         let is_alone = !request.has_new_settings() && !off && !dry_run;
         match (refresh_files, save_stopped) {
             (false, None) => check_is_local(line).and_then(|()| request.run()),

@@ -6,7 +6,7 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
-use crate::board::disk::{Keep, Request, show_location};
+use crate::board::disk::{DiskArgs, Keep, show_location};
 use crate::config::lossless;
 use crate::terminal::Consent;
 
@@ -38,7 +38,7 @@ impl Run for Disk {
         }
         let consent = Consent { dry_run: self.dry_run, yes: self.yes };
         match &self.dir[..] {
-            [dir] => Request { dir: lossless::path(dir), keep: self.keep, consent }.run(),
+            [dir] => DiskArgs { dir: lossless::path(dir), keep: self.keep, consent }.run(),
             [] if self.keep.is_none() && !self.yes && !self.dry_run => show_location(),
             _ => Err(Exit::bad_args("name one directory, as in `sudo bramble disk /mnt/ssd`")),
         }

@@ -12,7 +12,7 @@ use super::output::Format;
 use crate::board::cluster::coordinator::workspace::Options;
 use crate::board::k3s::model::report::{self, Assessment};
 use crate::board::k3s::several::{agent, coordinator};
-use crate::board::k3s::single::{Choice, Command, Request, Wishes};
+use crate::board::k3s::single::{Choice, Direction, SwitchArgs, Wishes};
 use crate::board::remote::ssh::Ssh;
 use crate::terminal::Consent;
 use crate::{escape, json};
@@ -160,7 +160,7 @@ struct Servers {
 }
 
 impl Servers {
-    fn run(self, request: &Request) -> Result<(), Exit> {
+    fn run(self, request: &SwitchArgs) -> Result<(), Exit> {
         if !self.ssh && self.boards.is_empty() && self.ssh_user.is_none() && self.out.is_none() {
             return request.run();
         }
@@ -188,17 +188,17 @@ impl Run for K3s {
                 agent::run(&name, argument.as_deref(), Duration::from_secs(wait.into()))
             }
             Subcommand::Leave(Leave { boards, ssh, ssh_user, out, wait, dry_run, yes }) => {
-                Servers { boards, ssh, ssh_user, out }.run(&request(Command::Leave, wait, Consent { dry_run, yes })?)
+                Servers { boards, ssh, ssh_user, out }.run(&request(Direction::Leave, wait, Consent { dry_run, yes })?)
             }
             Subcommand::Switch(args) => {
                 let continues = either(args.continues, args.fresh, "--continue and --fresh")?;
-                let request = Request {
+                let request = SwitchArgs {
                     choice: continues.map(|continues| if continues { Choice::Continue } else { Choice::Fresh }),
                     wishes: Wishes {
                         tls: either(args.tls, args.no_tls, "--tls and --no-tls")?,
                         low_wear: either(args.low_wear, args.no_low_wear, "--low-wear and --no-low-wear")?,
                     },
-                    ..request(Command::Switch, args.wait, Consent { dry_run: args.dry_run, yes: args.yes })?
+                    ..request(Direction::Switch, args.wait, Consent { dry_run: args.dry_run, yes: args.yes })?
                 };
                 Servers { boards: args.boards, ssh: args.ssh, ssh_user: args.ssh_user, out: args.out }.run(&request)
             }
@@ -206,11 +206,11 @@ impl Run for K3s {
     }
 }
 
-fn request(command: Command, wait: u32, consent: Consent) -> Result<Request, Exit> {
+fn request(command: Direction, wait: u32, consent: Consent) -> Result<SwitchArgs, Exit> {
     if wait == 0 {
         return Err(Exit::bad_args("--wait must be at least one second"));
     }
-    Ok(Request { command, consent, timeout: Duration::from_secs(wait.into()), choice: None, wishes: Wishes::default() })
+    Ok(SwitchArgs { command, consent, timeout: Duration::from_secs(wait.into()), choice: None, wishes: Wishes::default() })
 }
 
 /// Whether the first of two opposite flags is given. `None` if neither is.

@@ -8,7 +8,7 @@ use super::native::Run;
 use super::output::Format;
 use super::session::check_is_local;
 use super::snapshot::read_identities;
-use crate::board::restore::{self, Request};
+use crate::board::restore::{self, RestoreArgs};
 use crate::terminal::Consent;
 
 /// Restore this board's service from the newest good backup or salvage. Run it as root.
@@ -65,6 +65,6 @@ impl Run for Restore {
         let identities = read_identities(&self.identity)?;
         let Restore { identity, member, history, no_resume, no_files, dry_run, yes, .. } = self;
         let consent = Consent { dry_run, yes };
-        restore::run(&Request { source, at, identity, member, history, no_files, no_resume, consent }, identities)
+        restore::run(&RestoreArgs { source, at, identity, member, history, no_files, no_resume, consent }, identities)
     }
 }

@@ -27,7 +27,7 @@ const RESERVED_BYTES: u64 = 16 << 20;
 const WAL_RESERVED_BYTES: u64 = 6 << 20;
 /// The free space that the WAL's disk needs for entries to be applied ahead of it. A full WAL is freed by a checkpoint, which would
 /// wait for the WAL if it were ahead.
-const LEAD_FREE_BYTES: u64 = 32 << 20;
+const APPLY_AHEAD_FREE_BYTES: u64 = 32 << 20;
 /// The unclaimed space from which a member may stand in for a full one. It stops at two thirds of that.
 const HEADROOM_BYTES: u64 = 3 * RESERVED_BYTES;
 /// The bytes per health round that an exhausted member admits because the others have headroom.
@@ -89,7 +89,7 @@ struct DiskState {
     available_bytes: AtomicU64,
     /// The part of it that is outside the checkpoint file.
     free_bytes: AtomicU64,
-    /// The WAL's disk has less than [`LEAD_FREE_BYTES`].
+    /// The WAL's disk has less than [`APPLY_AHEAD_FREE_BYTES`].
     is_wal_tight: AtomicBool,
     had_headroom: AtomicBool,
     /// The checkpoint space that deleting every key would take.
@@ -261,8 +261,8 @@ impl Admission {
         !self.was_short() && self.disk.had_headroom.load(Ordering::Relaxed)
     }
 
-    /// Whether the WAL had space for a lead at the last sample.
-    pub fn had_space_for_lead(&self) -> bool {
+    /// Whether the WAL had space for applying ahead at the last sample.
+    pub fn had_space_to_apply_ahead(&self) -> bool {
         !self.disk.is_wal_tight.load(Ordering::Relaxed) && !self.disk.wal_full.load(Ordering::Relaxed)
     }
 
@@ -401,7 +401,7 @@ impl Admission {
         let free_bytes = free(self.storage.data_dir());
         let free_pages = self.store.size().map_or(0, |size| size.file - size.in_use);
         let wal_free_bytes = free(self.storage.wal_root());
-        self.disk.is_wal_tight.store(wal_free_bytes < LEAD_FREE_BYTES, Ordering::Relaxed);
+        self.disk.is_wal_tight.store(wal_free_bytes < APPLY_AHEAD_FREE_BYTES, Ordering::Relaxed);
         let wal_has_space =
             wal_free_bytes >= WAL_RESERVED_BYTES || free_pages >= RESERVED_BYTES && self.storage.can_recycle_wal();
         self.disk.free_bytes.store(free_bytes, Ordering::Relaxed);

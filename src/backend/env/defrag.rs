@@ -15,7 +15,7 @@ use heed::CompactionOption;
 use super::Backend;
 use super::error::is_resource_denied;
 use super::files::{remove_if_exists, sync_parent, unique_sibling};
-use crate::backend::ledger::Ledger;
+use crate::backend::ledger::PageLedger;
 use crate::backend::{sigbus, throttle};
 use crate::error::{Fault, is_no_space};
 use crate::host::{check_claim, free_bytes, inherit_owner};
@@ -89,7 +89,7 @@ impl Backend {
         copy: &Path,
         has_other_writers: &dyn Fn() -> bool,
         is_cancelled: &dyn Fn() -> bool,
-    ) -> Result<io::Result<Ledger>, Fault> {
+    ) -> Result<io::Result<PageLedger>, Fault> {
         let pace = || {
             let mut pace = throttle::pace(has_other_writers);
             move |bytes| pace(bytes) && !is_cancelled()
@@ -161,7 +161,7 @@ impl Backend {
 
     /// Replaces the file with `copy`, blocking readers while it reopens. On failure, the path holds
     /// one of the two files, with the same rows.
-    pub(super) fn swap_in(&self, copy: &Path, ledger: Arc<Ledger>) -> Result<(), Fault> {
+    pub(super) fn swap_in(&self, copy: &Path, ledger: Arc<PageLedger>) -> Result<(), Fault> {
         let path = &self.path;
         check_claim(path).map_err(|e| Fault::io("replace", path, &e))?;
         // LMDB would create an empty file if `copy` were missing.

@@ -10,7 +10,7 @@ use super::files::remove_temporary_files;
 use super::open::has_content;
 use super::{Backend, Generation, Lmdb, MAP_UNIT, Options, WriteError};
 use crate::backend::head::Head;
-use crate::backend::ledger::Ledger;
+use crate::backend::ledger::PageLedger;
 use crate::backend::sigbus;
 use crate::error::Fault;
 
@@ -22,7 +22,7 @@ impl Backend {
         if !has_content(path)? {
             return Ok(None);
         }
-        let ledger = Arc::new(Ledger::open(path, path, Head::read(path).as_ref())?);
+        let ledger = Arc::new(PageLedger::open(path, path, Head::read(path).as_ref())?);
         let mut builder = EnvOpenOptions::new().read_txn_without_tls();
         // LMDB raises the map size to that of the committed pages.
         builder.map_size(MAP_UNIT as usize);

@@ -12,7 +12,7 @@ use super::error::{fault, is_broken};
 use super::files::{initial_temp_path, lock_path, make_durable, remove_if_exists, remove_temporary_files, unique_sibling};
 use super::{Backend, Generation, Lmdb, MAP_UNIT, MAX_32_BIT_MAP_BYTES, Options};
 use crate::backend::head::Head;
-use crate::backend::ledger::Ledger;
+use crate::backend::ledger::PageLedger;
 use crate::backend::meta::extend_to_mapped_length;
 use crate::backend::sigbus;
 use crate::error::Fault;
@@ -40,7 +40,7 @@ impl Backend {
         if !options.no_fsync {
             make_durable(path)?;
         }
-        let ledger = Arc::new(Ledger::open(path, path, Head::read(path).as_ref())?);
+        let ledger = Arc::new(PageLedger::open(path, path, Head::read(path).as_ref())?);
         extend_to_mapped_length(path)?;
         let generation = Generation { lmdb: Lmdb::open(path, options)?, ledger };
         sigbus::register(path);
@@ -93,7 +93,7 @@ impl Backend {
     pub(super) fn reopen(
         &self,
         next: &Path,
-        ledger: Arc<Ledger>,
+        ledger: Arc<PageLedger>,
         between: impl FnOnce() -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let mut current = self.current.write().expect("a reader panicked");

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use super::files::{lock_path, remove_if_exists, sync_parent, unique_sibling};
 use super::{Backend, Generation, Lmdb, Options, WriteError};
 use crate::backend::head::Head;
-use crate::backend::ledger::Ledger;
+use crate::backend::ledger::PageLedger;
 use crate::backend::sigbus;
 use crate::error::Fault;
 
@@ -21,7 +21,7 @@ impl Backend {
     pub fn create_staged(path: &Path, options: Options) -> Result<Backend, WriteError> {
         let staging_path = unique_sibling(path, "new");
         let lmdb = Lmdb::open(&staging_path, Options { no_fsync: true, ..options }).map_err(WriteError::Fault)?;
-        let ledger = Arc::new(Ledger::open(&staging_path, path, None).map_err(WriteError::Fault)?);
+        let ledger = Arc::new(PageLedger::open(&staging_path, path, None).map_err(WriteError::Fault)?);
         Ok(Backend {
             path: path.to_owned(),
             staging_path: Mutex::new(Some(staging_path)),

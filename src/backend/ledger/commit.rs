@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::sums::PageSums;
-use super::{LOST_COMMIT, Ledger, WRONG_DIGEST};
+use super::{LOST_COMMIT, PageLedger, WRONG_DIGEST};
 use crate::backend::check::{Observer, Walk};
 use crate::backend::digest::Seal;
 use crate::backend::meta::Meta;
@@ -16,7 +16,7 @@ use crate::error::Fault;
 
 /// The pages of a new tree.
 struct Written<'a> {
-    ledger: &'a Ledger,
+    ledger: &'a PageLedger,
     /// Whether to visit the pages that the previous commit has too.
     enters_shared: bool,
     /// The roots of the subtrees and values that were not visited.
@@ -26,7 +26,7 @@ struct Written<'a> {
 }
 
 impl<'a> Written<'a> {
-    fn new(ledger: &'a Ledger, enters_shared: bool) -> Written<'a> {
+    fn new(ledger: &'a PageLedger, enters_shared: bool) -> Written<'a> {
         Written { ledger, enters_shared, shared: BTreeSet::new(), pages: Vec::new() }
     }
 }
@@ -51,7 +51,7 @@ impl Observer for Written<'_> {
 
 /// The pages of the old tree that the new one lacks.
 struct Replaced<'a> {
-    ledger: &'a Ledger,
+    ledger: &'a PageLedger,
     shared: &'a BTreeSet<u64>,
     pages: Vec<u64>,
 }
@@ -71,7 +71,7 @@ impl Observer for Replaced<'_> {
     }
 }
 
-impl Ledger {
+impl PageLedger {
     /// Verifies and records the commit that LMDB has just made, whose seal is `seal`.
     pub fn record_commit(&self, seal: Seal) -> Result<(), Fault> {
         let recorded = self.read_back(seal);

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use super::Ledger;
+use super::PageLedger;
 use super::sums::PageSums;
 use crate::error::Fault;
 use crate::host::DIRECT_ALIGN;
@@ -19,7 +19,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Receives the number of bytes just read, and returns whether to continue.
 pub(in crate::backend) type Pace<'a> = &'a mut dyn FnMut(usize) -> bool;
 
-impl Ledger {
+impl PageLedger {
     /// Compares the file at `path` as the device holds it. Direct reads neither use nor evict the page
     /// cache. A file system without them gets plain reads.
     pub fn compare_device(&self, path: &Path, pace: Pace<'_>) -> Result<(), Fault> {

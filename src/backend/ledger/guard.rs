@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CheckedTree, Ledger};
+use super::{CheckedTree, PageLedger};
 use crate::backend::page::{Kind, Page, Value};
 use crate::error::Fault;
 
@@ -39,7 +39,7 @@ impl Leaf {
 
 impl<'a> WriteGuard<'a> {
     /// Checks the meta pages and the free list, on which every commit builds.
-    pub fn new(ledger: &'a Ledger) -> Result<WriteGuard<'a>, Fault> {
+    pub fn new(ledger: &'a PageLedger) -> Result<WriteGuard<'a>, Fault> {
         let tree = CheckedTree { ledger, meta: ledger.check_meta()? };
         let free_list_pages = ledger.last().free_list_pages.clone();
         free_list_pages.into_iter().try_for_each(|page| tree.read_any(page).map(drop))?;
@@ -57,7 +57,7 @@ impl<'a> WriteGuard<'a> {
     }
 
     /// Checks the path to `key`, and the neighbours with which LMDB may rebalance its pages. Repeated
-    /// merges can reach further, which [`Ledger::record_commit`] checks afterwards.
+    /// merges can reach further, which [`PageLedger::record_commit`] checks afterwards.
     pub fn before_delete(&mut self, key: &[u8]) -> Result<(), Fault> {
         self.check_path(key, true)
     }

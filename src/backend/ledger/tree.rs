@@ -1,6 +1,6 @@
 //! Reads a commit's main tree without LMDB, and compares every page with the ledger.
 
-use super::{Ledger, Version};
+use super::{PageLedger, Version};
 use crate::backend::meta::{Meta, PAGE_HEADER};
 use crate::backend::page::{Kind, Page, Value};
 use crate::error::Fault;
@@ -11,13 +11,13 @@ type ScanVisitor<'e> = &'e mut dyn FnMut(&[u8], &[u8]) -> Result<bool, Fault>;
 /// The main tree of a commit that a transaction keeps from being overwritten.
 #[derive(Clone, Copy)]
 pub(in crate::backend) struct CheckedTree<'a> {
-    pub(super) ledger: &'a Ledger,
+    pub(super) ledger: &'a PageLedger,
     pub(super) meta: Meta,
 }
 
 impl<'a> CheckedTree<'a> {
     /// The tree that a reader of `version` sees. Waits while that commit is being read back.
-    pub fn of(ledger: &'a Ledger, version: &Version) -> Result<CheckedTree<'a>, Fault> {
+    pub fn of(ledger: &'a PageLedger, version: &Version) -> Result<CheckedTree<'a>, Fault> {
         let failed = || Fault::corrupt(format!("{} is corrupt: its last commit failed verification", ledger.path.display()));
         Ok(CheckedTree { ledger, meta: version.wait().ok_or_else(failed)? })
     }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use crate::backup::{Attachment, Attachments, Requests};
 use crate::board::k3s::model::datastore::place_tombstone;
-use crate::board::k3s::model::facts::Facts;
+use crate::board::k3s::model::facts::K3sFacts;
 use crate::board::k3s::model::installation::{Installation, TOKEN as K3S_TOKEN};
-use crate::board::k3s::model::record::{self, Record};
+use crate::board::k3s::model::record::{self, K3sRecord};
 use crate::board::k3s::model::report::{self, Assessment};
 use crate::board::machine::service::{Service, Unit, k3s};
 use crate::data_dir::DataDir;
@@ -56,10 +56,10 @@ pub(super) fn refresh(dirs: &DataDir) -> Result<bool, Exit> {
     let service = Service::inspect().ok();
     let k3s = Installation::read().ok();
     let board = k3s.as_ref().zip(service.as_ref());
-    let facts = board.map(|(k3s, service)| Facts::ask(k3s, service));
+    let facts = board.map(|(k3s, service)| K3sFacts::ask(k3s, service));
     let mut files = read_place(Path::new(KUBEADM_PKI))?;
     // A service with flags of its own cannot be asked. A k3s with unreadable settings may use any datastore.
-    if facts.as_ref().map_or(service.is_none() || kept.is_empty(), Facts::carries_token) {
+    if facts.as_ref().map_or(service.is_none() || kept.is_empty(), K3sFacts::carries_token) {
         files.extend(read_place(Path::new(NODE_PASSWORD))?);
         for token in read_place(&k3s.as_ref().map_or(K3S_TOKEN.into(), Installation::token_path))? {
             files.push(Attachment::new(Path::new(K3S_TOKEN), token.mode(), token.contents().to_vec())?);
@@ -71,8 +71,8 @@ pub(super) fn refresh(dirs: &DataDir) -> Result<bool, Exit> {
             files.extend(kept.iter().filter(|file| file.path().starts_with(place)).cloned());
         }
     }
-    match board.filter(|_| facts.as_ref().is_some_and(Facts::carries_settings)) {
-        Some((k3s, service)) => files.extend(read_settings(k3s)?.into_iter().chain([Record::of(k3s, service).to_file()?])),
+    match board.filter(|_| facts.as_ref().is_some_and(K3sFacts::carries_settings)) {
+        Some((k3s, service)) => files.extend(read_settings(k3s)?.into_iter().chain([K3sRecord::of(k3s, service).to_file()?])),
         None => files.extend(kept.iter().filter(|file| is_k3s_setting(file.path())).cloned()),
     }
     let files = Attachments::new(files)?;
@@ -157,9 +157,9 @@ pub fn follow_change() -> Result<(), Exit> {
 fn protect_new_server() {
     let (Ok(k3s), Ok(service)) = (Installation::read(), Service::inspect()) else { return };
     let database = k3s.sqlite_path();
-    let is_switched = |facts: Facts| facts.runs_on_store() && facts.has_server_settings && facts.unfinished.is_none();
+    let is_switched = |facts: K3sFacts| facts.runs_on_store() && facts.has_server_settings && facts.unfinished.is_none();
     if database.symlink_metadata().is_err()
-        && is_switched(Facts::ask(&k3s, &service))
+        && is_switched(K3sFacts::ask(&k3s, &service))
         && let Err(fault) = place_tombstone(&database)
     {
         println_escaped!("Warning: {fault}");

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::plan::{self, DEFAULT_DIR, Facts, Plan};
-use super::settings::Settings;
+use super::plan::{self, Activation, BackupFacts, DEFAULT_DIR};
+use super::settings::BackupSettings;
 use super::{carried, directory};
 use crate::backup::{Destination, Placement, request_backup, requests_per_month};
 use crate::board::machine::access;
@@ -20,7 +20,7 @@ pub struct Change {
     /// The member names whose backups in the directory become the service's. If there are none, the directory stays as it is.
     members: Vec<String>,
     is_encrypted: bool,
-    settings: Settings,
+    settings: BackupSettings,
     mounts: Mounts,
 }
 
@@ -40,15 +40,15 @@ impl Change {
         service.check_uses_variables()?;
         let mounts = Mounts::current()?;
         let includes = carried::other_includes(service.variable("ETCD_BACKUP_INCLUDE").unwrap_or_default());
-        let settings = Settings::new(destination.as_ref(), recipients, includes, &mounts)?;
+        let settings = BackupSettings::new(destination.as_ref(), recipients, includes, &mounts)?;
         Ok(Change { destination, members: Vec::new(), is_encrypted: !recipients.is_empty(), settings, mounts })
     }
 
     /// Inspects the running member and its cluster.
-    pub fn plan(&self, service: &Service) -> Result<Plan, Exit> {
+    pub fn plan(&self, service: &Service) -> Result<Activation, Exit> {
         let lacks_user = self.new_dir().is_some_and(|dir| dir != Path::new(DEFAULT_DIR)) && access::find_user()?.is_none();
         let is_in_force = !lacks_user && self.settings.are_in_force(service)?;
-        let facts = Facts {
+        let facts = BackupFacts {
             is_in_force,
             has_leader: !service.local_status().is_ok_and(|status| status.leader == 0),
             quorum_risk: if is_in_force { None } else { service.quorum_risk() },
@@ -58,7 +58,7 @@ impl Change {
     }
 
     /// Carries out `plan`. The settings are kept only if a backup with them succeeds.
-    pub fn apply(&self, service: &Service, plan: &Plan) -> Result<(), Exit> {
+    pub fn apply(&self, service: &Service, plan: &Activation) -> Result<(), Exit> {
         let created = self.new_dir().filter(|dir| !dir.exists());
         self.prepare_directory()?;
         carried::refresh_or_warn(&service.config.dirs());

@@ -39,7 +39,7 @@ pub use plan::DEFAULT_DIR;
 pub use resume::{Resumption, has_default_backups, resume_on_new_card, take_over};
 
 /// The arguments of the command.
-pub struct Request {
+pub struct BackupArgs {
     pub destination: Vec<String>,
     pub recipient: Vec<String>,
     pub no_encryption: bool,
@@ -47,7 +47,7 @@ pub struct Request {
     pub consent: Consent,
 }
 
-impl Request {
+impl BackupArgs {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Exit> {
         self.check_arguments()?;

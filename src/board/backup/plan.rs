@@ -13,7 +13,7 @@ pub const DEFAULT_DIR: &str = "/var/lib/bramble-backups";
 pub const MOUNT_PARENTS: [&str; 2] = ["/mnt", "/media"];
 
 /// The results of the command's inspection.
-pub struct Facts {
+pub struct BackupFacts {
     /// The member already runs with the wanted settings.
     pub is_in_force: bool,
     pub has_leader: bool,
@@ -25,19 +25,19 @@ pub struct Facts {
 
 /// The command's planned action.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Plan {
+pub struct Activation {
     pub restarts: bool,
     /// The consequences to which the operator must agree.
     pub risks: Vec<String>,
 }
 
 /// Returns the plan, or the reason for a refusal.
-pub fn decide(facts: &Facts) -> Result<Plan, &'static str> {
+pub fn decide(facts: &BackupFacts) -> Result<Activation, &'static str> {
     if facts.is_in_force && facts.unmounted.is_some() {
         return Err("backups already go there, but the disk is missing: mount it");
     }
     if facts.is_in_force {
-        return Ok(Plan { restarts: false, risks: Vec::new() });
+        return Ok(Activation { restarts: false, risks: Vec::new() });
     }
     if !facts.has_leader {
         return Err("the cluster has no leader, so a restarted member would not serve: start the other boards first");
@@ -45,7 +45,7 @@ pub fn decide(facts: &Facts) -> Result<Plan, &'static str> {
     let unmounted = facts.unmounted.iter().map(|dir| {
         format!("no disk is mounted for {}. Backups would go to the card, and fail once a disk is mounted there", dir.display())
     });
-    Ok(Plan { restarts: true, risks: unmounted.chain(facts.quorum_risk.clone()).collect() })
+    Ok(Activation { restarts: true, risks: unmounted.chain(facts.quorum_risk.clone()).collect() })
 }
 
 /// Refuses an argument that is more likely a subcommand or a file than a new destination.
@@ -129,7 +129,7 @@ mod tests {
         ] {
             let [is_in_force, has_leader, is_needed, is_unmounted] = facts;
             let quorum_risk = is_needed.then(String::new);
-            let plan = decide(&Facts { is_in_force, has_leader, quorum_risk, unmounted: is_unmounted.then(PathBuf::new) });
+            let plan = decide(&BackupFacts { is_in_force, has_leader, quorum_risk, unmounted: is_unmounted.then(PathBuf::new) });
             assert_eq!(plan.ok().map(|plan| (plan.restarts, plan.risks.len())), expected, "{facts:?}");
         }
     }

@@ -19,16 +19,16 @@ use crate::pending_file::{PendingFile, parent};
 use crate::terminal::Exit;
 
 /// The paths of one copy of the settings.
-struct Place {
+struct SettingsFiles {
     drop_in: &'static str,
     variables: &'static str,
 }
 
-const KEPT: Place =
-    Place { drop_in: "/etc/systemd/system/bramble.service.d/backup.conf", variables: "/etc/bramble-backup/backup.env" };
+const KEPT: SettingsFiles =
+    SettingsFiles { drop_in: "/etc/systemd/system/bramble.service.d/backup.conf", variables: "/etc/bramble-backup/backup.env" };
 /// systemd applies drop-ins in the order of their names, so this one comes second.
-const TRIAL: Place =
-    Place { drop_in: "/run/systemd/system/bramble.service.d/backup.trial.conf", variables: "/run/bramble-backup.env" };
+const TRIAL: SettingsFiles =
+    SettingsFiles { drop_in: "/run/systemd/system/bramble.service.d/backup.trial.conf", variables: "/run/bramble-backup.env" };
 
 const NOTICE: &str = "# Written by `bramble backup`, which overwrites changes.";
 /// Variables that are always assigned, so that no value of an earlier destination stays in force.
@@ -45,7 +45,7 @@ const CLEARED: [&str; 9] = [
 ];
 
 /// A complete set of backup settings.
-pub struct Settings {
+pub struct BackupSettings {
     variables: BTreeMap<&'static str, String>,
     /// Lines of the drop-in.
     directives: String,
@@ -53,9 +53,14 @@ pub struct Settings {
     ca: Option<(PathBuf, String)>,
 }
 
-impl Settings {
+impl BackupSettings {
     /// Without a destination, the settings turn backups off. `recipients` and `includes` are separated by commas.
-    pub fn new(destination: Option<&Destination>, recipients: &str, includes: String, mounts: &Mounts) -> Result<Settings, Exit> {
+    pub fn new(
+        destination: Option<&Destination>,
+        recipients: &str,
+        includes: String,
+        mounts: &Mounts,
+    ) -> Result<BackupSettings, Exit> {
         let mut variables = BTreeMap::from(CLEARED.map(|name| (name, String::new())));
         variables.extend([("ETCD_BACKUP_RECIPIENT", recipients.to_owned()), ("ETCD_BACKUP_INCLUDE", includes)]);
         variables.extend(destination.map(Destination::variables).transpose()?.unwrap_or_default());
@@ -76,7 +81,7 @@ impl Settings {
             let point = mounts.holding(dir).map_or(parent(dir), |mount| &mount.point);
             directives.extend(mount_holder(point).map(|unit| format!("[Unit]\nWants={unit}\n")));
         }
-        Ok(Settings { variables, directives, ca })
+        Ok(BackupSettings { variables, directives, ca })
     }
 
     /// Whether a restart with these settings would change nothing. The sandbox's view of an added path may be outdated.
@@ -111,7 +116,7 @@ impl Settings {
         folder::remove_unsynced(TRIAL.variables).map(drop)
     }
 
-    fn write(&self, place: &Place) -> Result<(), Exit> {
+    fn write(&self, place: &SettingsFiles) -> Result<(), Exit> {
         let drop_in = Path::new(place.drop_in);
         let variables = Path::new(place.variables);
         for dir in [parent(drop_in), parent(variables)].into_iter().filter(|dir| !dir.exists()) {
@@ -132,7 +137,7 @@ impl Settings {
         format!("{NOTICE} It overrides /etc/default/bramble.\n{lines}")
     }
 
-    fn drop_in(&self, place: &Place) -> String {
+    fn drop_in(&self, place: &SettingsFiles) -> String {
         format!("{NOTICE}\n[Service]\nEnvironmentFile=-{}\n{}", place.variables, self.directives)
     }
 }

@@ -3,12 +3,12 @@
 //! ```text
 //! place.rs   the new data directory, and its settings
 //! plan.rs    which store the service uses
-//! switch.rs  the steps that change the board
+//! steps.rs   the steps that change the board
 //! ```
 
 mod place;
 mod plan;
-mod switch;
+mod steps;
 
 use std::path::PathBuf;
 
@@ -24,11 +24,11 @@ use crate::host::volatility;
 use crate::pending_file::parent;
 use crate::server::offline::check_stopped;
 use crate::terminal::{Consent, Exit};
-use plan::{Refusal, Step};
+use plan::{DiskAction, Refusal};
 
 pub use place::Place;
 pub use plan::Keep;
-pub use switch::relocate_without_store;
+pub use steps::relocate_without_store;
 
 /// `disk` without a directory.
 pub fn show_location() -> Result<(), Exit> {
@@ -40,13 +40,13 @@ pub fn show_location() -> Result<(), Exit> {
 }
 
 /// The arguments of the command.
-pub struct Request {
+pub struct DiskArgs {
     pub dir: PathBuf,
     pub keep: Option<Keep>,
     pub consent: Consent,
 }
 
-impl Request {
+impl DiskArgs {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Exit> {
         let service = Service::open("disk")?;
@@ -65,8 +65,8 @@ impl Request {
         println_escaped!("Store in {}: {}", place.found.display(), describe(&disk));
         let step = self.decide(&present, &disk)?;
         let files = match step {
-            Step::Adopt | Step::AdoptInstead => files_of(&service, &DataDir::at(&place.found), &disk)?,
-            Step::Move | Step::AwaitRestore => Files::default(),
+            DiskAction::Adopt | DiskAction::AdoptInstead => files_of(&service, &DataDir::at(&place.found), &disk)?,
+            DiskAction::Move | DiskAction::AwaitRestore => Files::default(),
         };
         report(step, &place);
         files.report();
@@ -78,7 +78,7 @@ impl Request {
         Ok(())
     }
 
-    fn decide(&self, present: &Store, disk: &Store) -> Result<Step, Exit> {
+    fn decide(&self, present: &Store, disk: &Store) -> Result<DiskAction, Exit> {
         let command = format!("sudo bramble disk {}", shell_word(&self.dir));
         plan::decide(present, disk, self.keep).map_err(|refusal| {
             Exit::error(match refusal {
@@ -93,7 +93,7 @@ impl Request {
         })
     }
 
-    fn switch(&self, service: &Service, place: &Place, step: Step, disk: &Store, files: &Files) -> Result<(), Exit> {
+    fn switch(&self, service: &Service, place: &Place, step: DiskAction, disk: &Store, files: &Files) -> Result<(), Exit> {
         service.stop()?;
         let prepare = || {
             let (present, lock) = Store::lock(&service.config.data_dir, None)?;
@@ -101,7 +101,7 @@ impl Request {
             if self.decide(&present, disk)? != step {
                 return Err(Exit::error("the present store has changed meanwhile. Run this command again"));
             }
-            switch::fill(place, step, &service.config.dirs(), &present, disk)?;
+            steps::fill(place, step, &service.config.dirs(), &present, disk)?;
             Ok((present, lock))
         };
         let (present, _lock) = prepare().map_err(|Exit { text, .. }| {
@@ -109,10 +109,10 @@ impl Request {
             Exit::error(format!("{text}. The service keeps its present store"))
         })?;
         files.put_back(service)?;
-        if matches!(step, Step::Adopt | Step::AdoptInstead) {
+        if matches!(step, DiskAction::Adopt | DiskAction::AdoptInstead) {
             resume_on_new_card(service, member_name(disk).unwrap_or(&service.config.name));
         }
-        switch::commit(place, service, &present)
+        steps::commit(place, service, &present)
     }
 
     /// Serves from the data directory that the service already has.
@@ -154,37 +154,37 @@ fn describe(store: &Store) -> String {
     }
 }
 
-fn report(step: Step, place: &Place) {
+fn report(step: DiskAction, place: &Place) {
     let action = match step {
-        Step::Move => "Moving the present store to",
-        Step::Adopt | Step::AdoptInstead => "Adopting the store in",
-        Step::AwaitRestore => "Changing the data directory to",
+        DiskAction::Move => "Moving the present store to",
+        DiskAction::Adopt | DiskAction::AdoptInstead => "Adopting the store in",
+        DiskAction::AwaitRestore => "Changing the data directory to",
     };
     println_escaped!("{action} {}. The service stops meanwhile, and no store is deleted.", place.dir.display());
 }
 
 /// The consequences to which the operator must agree.
-fn risks(service: &Service, place: &Place, step: Step) -> Vec<String> {
+fn risks(service: &Service, place: &Place, step: DiskAction) -> Vec<String> {
     let risks = [
         service.quorum_risk(),
         volatility(parent(&place.dir)).map(|volatility| format!("the store would be {volatility}")),
-        (step == Step::AwaitRestore).then(|| "the service gives up its missing store, and waits for a restore".to_owned()),
+        (step == DiskAction::AwaitRestore).then(|| "the service gives up its missing store, and waits for a restore".to_owned()),
     ];
     risks.into_iter().flatten().collect()
 }
 
-fn finish(service: &Service, place: &Place, step: Step, disk: &Store, files: &Files) -> Result<(), Exit> {
+fn finish(service: &Service, place: &Place, step: DiskAction, disk: &Store, files: &Files) -> Result<(), Exit> {
     let is_serving = match step {
-        Step::Move => service.start().map(|()| true)?,
-        Step::Adopt | Step::AdoptInstead => start(service, disk)?,
-        Step::AwaitRestore => start(service, &Store::Missing)?,
+        DiskAction::Move => service.start().map(|()| true)?,
+        DiskAction::Adopt | DiskAction::AdoptInstead => start(service, disk)?,
+        DiskAction::AwaitRestore => start(service, &Store::Missing)?,
     };
     if is_serving {
         println_escaped!("bramble.service serves the store in {}.", place.dir.display());
         if let Some(destination) = &installed_destination(service) {
             warn_of_shared_device(destination, &place.dir);
         }
-        if step != Step::Move {
+        if step != DiskAction::Move {
             print_step_after_replacement(files.record().as_ref());
         }
     }

@@ -27,7 +27,7 @@ impl FromStr for Keep {
 
 /// How the new data directory gets its store. Any other store is moved aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum DiskAction {
     /// The present store is copied.
     Move,
     /// The store that is there stays.
@@ -53,11 +53,11 @@ pub enum Refusal {
 }
 
 /// Chooses between the `present` store and the one on the `disk`.
-pub fn decide(present: &Store, disk: &Store, keep: Option<Keep>) -> Result<Step, Refusal> {
+pub fn decide(present: &Store, disk: &Store, keep: Option<Keep>) -> Result<DiskAction, Refusal> {
     let keep = match keep {
         Some(keep) => keep,
         None if matches!(present, Store::Missing) => match disk {
-            Store::Missing => return Ok(Step::AwaitRestore),
+            Store::Missing => return Ok(DiskAction::AwaitRestore),
             _ if holds_data(disk) => Keep::Disk,
             _ => return Err(Refusal::WouldServeEmpty),
         },
@@ -68,12 +68,12 @@ pub fn decide(present: &Store, disk: &Store, keep: Option<Keep>) -> Result<Step,
     };
     match (keep, present, disk) {
         (Keep::Present, Store::Missing, _) | (Keep::Disk, _, Store::Missing) => Err(Refusal::NothingToKeep),
-        (Keep::Present, Store::Intact(_), _) => Ok(Step::Move),
+        (Keep::Present, Store::Intact(_), _) => Ok(DiskAction::Move),
         (Keep::Present, ..) => Err(Refusal::PresentIsDamaged),
         (Keep::Disk, Store::Intact(store), _) if !store.is_alone() && !is_continued_by(store, disk) => {
             Err(Refusal::PresentIsMember)
         }
-        (Keep::Disk, ..) => Ok(if holds_data(present) { Step::AdoptInstead } else { Step::Adopt }),
+        (Keep::Disk, ..) => Ok(if holds_data(present) { DiskAction::AdoptInstead } else { DiskAction::Adopt }),
     }
 }
 
@@ -120,20 +120,20 @@ mod tests {
     #[test]
     fn decisions() {
         for (present, disk, keep, expected) in [
-            ("used", "missing", None, Ok(Step::Move)),
-            ("used", "used", None, Ok(Step::Move)),
-            ("unused", "used", None, Ok(Step::Adopt)),
-            ("unused", "damaged", None, Ok(Step::Adopt)),
-            ("missing", "member", None, Ok(Step::Adopt)),
-            ("missing", "missing", None, Ok(Step::AwaitRestore)),
+            ("used", "missing", None, Ok(DiskAction::Move)),
+            ("used", "used", None, Ok(DiskAction::Move)),
+            ("unused", "used", None, Ok(DiskAction::Adopt)),
+            ("unused", "damaged", None, Ok(DiskAction::Adopt)),
+            ("missing", "member", None, Ok(DiskAction::Adopt)),
+            ("missing", "missing", None, Ok(DiskAction::AwaitRestore)),
             ("missing", "unused", None, Err(Refusal::WouldServeEmpty)),
             ("other", "used", None, Err(Refusal::BothHoldData)),
-            ("other", "used", Some(Keep::Disk), Ok(Step::AdoptInstead)),
-            ("other", "used", Some(Keep::Present), Ok(Step::Move)),
+            ("other", "used", Some(Keep::Disk), Ok(DiskAction::AdoptInstead)),
+            ("other", "used", Some(Keep::Present), Ok(DiskAction::Move)),
             ("used", "missing", Some(Keep::Disk), Err(Refusal::NothingToKeep)),
             ("damaged", "missing", None, Err(Refusal::PresentIsDamaged)),
             ("later member", "member", Some(Keep::Disk), Err(Refusal::PresentIsMember)),
-            ("member", "later member", Some(Keep::Disk), Ok(Step::AdoptInstead)),
+            ("member", "later member", Some(Keep::Disk), Ok(DiskAction::AdoptInstead)),
         ] {
             assert_eq!(decide(&store(present), &store(disk), keep), expected, "{present}, {disk}, {keep:?}");
         }
@@ -143,10 +143,10 @@ mod tests {
     fn no_data_is_given_up_unasked() {
         for (present, disk) in KINDS.into_iter().flat_map(|present| KINDS.map(|disk| (present, disk))) {
             let given_up = match decide(&store(present), &store(disk), None) {
-                Ok(Step::Move) if present != disk => vec![disk],
-                Ok(Step::Adopt | Step::AdoptInstead) => vec![present],
-                Ok(Step::AwaitRestore) => vec![present, disk],
-                Ok(Step::Move) | Err(_) => vec![],
+                Ok(DiskAction::Move) if present != disk => vec![disk],
+                Ok(DiskAction::Adopt | DiskAction::AdoptInstead) => vec![present],
+                Ok(DiskAction::AwaitRestore) => vec![present, disk],
+                Ok(DiskAction::Move) | Err(_) => vec![],
             };
             assert!(given_up.iter().all(|kind| ["missing", "unused"].contains(kind)), "{present}, {disk}");
         }

@@ -51,7 +51,7 @@ pub enum Others<Cluster = Box<Quorum>> {
 
 /// A membership change.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum MemberChange {
     SetPeerUrl(u64, String),
     /// Removes a member that must be down.
     Remove(Box<Member>),
@@ -154,7 +154,7 @@ impl Quorum {
     /// Makes the running member `id` of `this` board a voter that other boards can reach.
     pub fn complete(&mut self, this: &Board, id: u64) -> Result<(), Exit> {
         self.converge(&|members| match members.iter().find(|member| member.id == id) {
-            Some(member) if member.is_learner => Ok(Some(Step::Promote(id))),
+            Some(member) if member.is_learner => Ok(Some(MemberChange::Promote(id))),
             Some(member) if members.len() == 1 => Ok(peer_url_step(member, this)),
             Some(_) => Ok(None),
             None => Err(Exit::error(format!("this board's member, {id:x}, has been removed from the cluster: {SEE_LOG}"))),
@@ -163,7 +163,7 @@ impl Quorum {
 
     /// Removes the member `id`, which may be running.
     pub fn remove(&mut self, id: u64) -> Result<(), Exit> {
-        let dismiss = |member: &Member| Step::Dismiss(Box::new(member.clone()));
+        let dismiss = |member: &Member| MemberChange::Dismiss(Box::new(member.clone()));
         self.converge(&|members| Ok(members.iter().find(|member| member.id == id).map(dismiss)))
     }
 
@@ -197,7 +197,7 @@ impl Quorum {
             };
             let Err(why) = outcome.map_err(describe) else { continue };
             let (timeout, remedy) = match &current {
-                Some(Step::Promote(_)) if why.contains("in sync") => (CATCH_UP_TIMEOUT, SEE_LOG),
+                Some(MemberChange::Promote(_)) if why.contains("in sync") => (CATCH_UP_TIMEOUT, SEE_LOG),
                 _ if why.contains("too many learner") => (CHANGE_TIMEOUT, "let the other learner finish, or remove it"),
                 _ => (CHANGE_TIMEOUT, "start or replace the members that are down"),
             };
@@ -208,53 +208,53 @@ impl Quorum {
         }
     }
 
-    fn take(&mut self, step: &Step) -> Result<(), Failure> {
+    fn take(&mut self, step: &MemberChange) -> Result<(), Failure> {
         let client = &mut self.client;
         match step {
-            Step::SetPeerUrl(id, url) => {
+            MemberChange::SetPeerUrl(id, url) => {
                 client.call_blocking(&MemberUpdateRequest { id: *id, peer_ur_ls: vec![url.clone()] }, REQUEST_TIMEOUT).map(drop)
             }
-            Step::Remove(member) | Step::Dismiss(member) => {
+            MemberChange::Remove(member) | MemberChange::Dismiss(member) => {
                 client.call_blocking(&MemberRemoveRequest { id: member.id }, REQUEST_TIMEOUT).map(drop)
             }
-            Step::AddLearner(url) => {
+            MemberChange::AddLearner(url) => {
                 let request = MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner: true };
                 client.call_blocking(&request, REQUEST_TIMEOUT).map(drop)
             }
-            Step::Promote(id) => client.call_blocking(&MemberPromoteRequest { id: *id }, REQUEST_TIMEOUT).map(drop),
+            MemberChange::Promote(id) => client.call_blocking(&MemberPromoteRequest { id: *id }, REQUEST_TIMEOUT).map(drop),
         }
     }
 }
 
 /// Chooses the next step for a member list. `None` means that the goal is reached.
-pub type NextStep<'a> = dyn Fn(&[Member]) -> Result<Option<Step>, Exit> + 'a;
+pub type NextStep<'a> = dyn Fn(&[Member]) -> Result<Option<MemberChange>, Exit> + 'a;
 
 /// Reports a step before its first attempt. Fails if it would remove a running member.
-fn announce(step: &Step) -> Result<(), Exit> {
+fn announce(step: &MemberChange) -> Result<(), Exit> {
     match step {
-        Step::SetPeerUrl(id, url) => println_escaped!("Changing the peer URL of member {id:x} to {url}."),
-        Step::Remove(member) => {
+        MemberChange::SetPeerUrl(id, url) => println_escaped!("Changing the peer URL of member {id:x} to {url}."),
+        MemberChange::Remove(member) => {
             let Member { id, name, peer_ur_ls, .. } = &**member;
             if peer_ur_ls.iter().any(|url| Url::parse(url).is_ok_and(|url| is_listening(&url.host) == Ok(true))) {
                 return Err(Exit::error(format!("{name} is still running, and only a dead member is replaced: stop it first")));
             }
             println_escaped!("Removing the dead member {name} ({id:x}).");
         }
-        Step::Dismiss(member) => println_escaped!("Removing the member {} ({:x}).", member.name, member.id),
-        Step::AddLearner(url) => println_escaped!("Adding {url} as a learner."),
-        Step::Promote(_) => println_lossy!("Promoting the learner when it has caught up."),
+        MemberChange::Dismiss(member) => println_escaped!("Removing the member {} ({:x}).", member.name, member.id),
+        MemberChange::AddLearner(url) => println_escaped!("Adding {url} as a learner."),
+        MemberChange::Promote(_) => println_lossy!("Promoting the learner when it has caught up."),
     }
     Ok(())
 }
 
 /// Gives a single member the peer URL of its board. The package's default, `http://localhost:2380`, reaches no other board.
-fn peer_url_step(member: &Member, board: &Board) -> Option<Step> {
+fn peer_url_step(member: &Member, board: &Board) -> Option<MemberChange> {
     let url = board.url(PEER_PORT);
-    (member.peer_ur_ls != [url.as_str()]).then_some(Step::SetPeerUrl(member.id, url))
+    (member.peer_ur_ls != [url.as_str()]).then_some(MemberChange::SetPeerUrl(member.id, url))
 }
 
 /// The next step towards making `this` board, which has no store, a member that has not started yet.
-pub fn admission_step(roster: &Roster, this: &Board, members: &[Member]) -> Result<Option<Step>, Exit> {
+pub fn admission_step(roster: &Roster, this: &Board, members: &[Member]) -> Result<Option<MemberChange>, Exit> {
     if let [only] = members {
         let Some(board) = roster.get(&only.name) else {
             return Err(Exit::error(format!("the cluster's only member, {}, is not one of this folder's boards", only.name)));
@@ -265,12 +265,12 @@ pub fn admission_step(roster: &Roster, this: &Board, members: &[Member]) -> Resu
     }
     let name = &this.name;
     let url = this.url(PEER_PORT);
-    let remove = |member: &Member| Ok(Some(Step::Remove(Box::new(member.clone()))));
+    let remove = |member: &Member| Ok(Some(MemberChange::Remove(Box::new(member.clone()))));
     if let Some(dead) = members.iter().find(|member| this.replaces.contains(&member.name)) {
         return remove(dead);
     }
     match members.iter().find(|member| member.name == *name || member.peer_ur_ls.contains(&url)) {
-        None => Ok(Some(Step::AddLearner(url))),
+        None => Ok(Some(MemberChange::AddLearner(url))),
         // A member publishes its name at its first start.
         Some(member) if member.name.is_empty() => Ok(None),
         Some(member) if member.is_learner => remove(member),
@@ -290,7 +290,7 @@ mod tests {
     }
 
     /// The next step for the board `c`.
-    fn step(replaces: &[&str], members: &[Member]) -> Result<Option<Step>, String> {
+    fn step(replaces: &[&str], members: &[Member]) -> Result<Option<MemberChange>, String> {
         let roster = Roster { boards: ["a", "b", "c"].map(|name| Board::parse(name).unwrap()).into() };
         let this = Board { replaces: replaces.iter().map(|&name| name.into()).collect(), ..roster.boards[2].clone() };
         admission_step(&roster, &this, members).map_err(|exit| exit.text)
@@ -298,10 +298,13 @@ mod tests {
 
     #[test]
     fn localhost_peer_url_is_fixed_before_a_learner_is_added() {
-        assert_eq!(step(&[], &[member(1, "a", "localhost", false)]), Ok(Some(Step::SetPeerUrl(1, "https://a:2380".into()))));
+        assert_eq!(
+            step(&[], &[member(1, "a", "localhost", false)]),
+            Ok(Some(MemberChange::SetPeerUrl(1, "https://a:2380".into())))
+        );
         assert!(step(&[], &[member(1, "x", "localhost", false)]).is_err());
         let a = member(1, "a", "a", false);
-        assert_eq!(step(&[], std::slice::from_ref(&a)), Ok(Some(Step::AddLearner("https://c:2380".into()))));
+        assert_eq!(step(&[], std::slice::from_ref(&a)), Ok(Some(MemberChange::AddLearner("https://c:2380".into()))));
         assert_eq!(step(&["c"], &[a, member(3, "", "c", true)]), Ok(None), "an earlier run has added it");
     }
 
@@ -313,7 +316,7 @@ mod tests {
         let other = member(4, "d", "d", false);
         assert!(step(&[], &with(&voter)).unwrap_err().contains("cluster replace c"));
         for (replaces, dead) in [(&["c"][..], voter), (&[], learner), (&["d"], other)] {
-            assert_eq!(step(replaces, &with(&dead)), Ok(Some(Step::Remove(Box::new(dead)))));
+            assert_eq!(step(replaces, &with(&dead)), Ok(Some(MemberChange::Remove(Box::new(dead)))));
         }
     }
 }

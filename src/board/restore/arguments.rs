@@ -8,7 +8,7 @@ use crate::terminal::Consent;
 
 /// The arguments of the command.
 #[derive(Clone)]
-pub struct Request {
+pub struct RestoreArgs {
     /// A file, a directory or a URL.
     pub source: Option<String>,
     /// The files with secret keys.
@@ -22,7 +22,7 @@ pub struct Request {
     pub consent: Consent,
 }
 
-impl Request {
+impl RestoreArgs {
     /// The moment to restore, unless that is the newest.
     pub(super) fn moment(&self) -> Option<At> {
         self.at.as_ref().map(|(at, _)| *at)
@@ -47,7 +47,7 @@ impl Request {
         }
         // An age would name a later moment by the time that the command runs.
         let at = self.at.clone().map(|(at, text)| (at, if matches!(at, At::Time(_)) { at.to_string() } else { text }));
-        words.join(" ") + &Request { at, ..self.clone() }.selection()
+        words.join(" ") + &RestoreArgs { at, ..self.clone() }.selection()
     }
 
     /// The flags that select a state within the source, each after a space.

@@ -13,7 +13,7 @@ use crate::board::backup::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWOR
 use crate::board::k3s::model::datastore::Datastore;
 use crate::board::k3s::model::facts::{ask_for_bootstrap, carried_files};
 use crate::board::k3s::model::installation::{EXTRACTED_DIRS, Installation, Role, TOKEN};
-use crate::board::k3s::model::record::{self, Record};
+use crate::board::k3s::model::record::{self, K3sRecord};
 use crate::board::k3s::model::token::{Fit, Tokens};
 use crate::board::machine::folder;
 use crate::board::machine::service::Service;
@@ -25,7 +25,7 @@ use crate::terminal::Exit;
 
 /// The way in which an attached file is restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Action {
+enum FileAction {
     Create,
     /// The board has another file at that path, which is kept beside it.
     Replace,
@@ -45,7 +45,7 @@ pub struct Incoming<'a> {
 /// The changes to the board that a state needs.
 #[derive(Default)]
 pub struct Files {
-    files: Vec<(Attachment, Action)>,
+    files: Vec<(Attachment, FileAction)>,
     /// The directories that k3s must extract from the store again.
     outdated: Vec<PathBuf>,
     /// The settings that the state's service had, if this one needs them.
@@ -89,7 +89,7 @@ impl Files {
         Files {
             k3s_files: state.carried.iter().filter(|file| fits && is_of_k3s(file.path())).cloned().collect(),
             lacks_token: own.fit(key, true) == Fit::Lost,
-            tuning: Record::find(state.carried).filter(|_| is_new_board).and_then(|record| inherit(record.tuning, service)),
+            tuning: K3sRecord::find(state.carried).filter(|_| is_new_board).and_then(|record| inherit(record.tuning, service)),
             ..Files::default()
         }
     }
@@ -107,9 +107,9 @@ impl Files {
         let has_same_ca = carried.iter().any(|file| file.path() == ca && fs::read(&ca).is_ok_and(|own| own == file.contents()));
         for file in carried.iter().filter(|file| !is_of_k3s(file.path()) && !is_blank(file)) {
             if is_below(file.path(), KUBEADM_PKI) {
-                self.add(file, Action::Create, (!has_same_ca).then_some(Action::Replace))?;
+                self.add(file, FileAction::Create, (!has_same_ca).then_some(FileAction::Replace))?;
             } else {
-                self.files.push((file.clone(), Action::Extract));
+                self.files.push((file.clone(), FileAction::Extract));
             }
         }
         Ok(())
@@ -117,7 +117,7 @@ impl Files {
 
     fn plan_k3s(&mut self, k3s: &Installation, state: Incoming<'_>, is_extracted: bool) -> Result<(), Exit> {
         let recovery = k3s.tokens(state.carried).recovery(key_of(state.bootstrap), is_extracted);
-        let record = Record::find(state.carried);
+        let record = K3sRecord::find(state.carried);
         let is_successor = state.is_same_node || record.as_ref().is_some_and(|record| record.is_single);
         // The settings that come back may name another directory.
         let mut server_dirs = vec![k3s.settings.server_dir()];
@@ -133,18 +133,18 @@ impl Files {
             if file.path() == Path::new(TOKEN) && recovery.writes_token {
                 for dir in &server_dirs {
                     let token = Attachment::new(&dir.join("token"), 0o600, file.contents().to_vec())?;
-                    self.add(&token, Action::Create, Some(Action::Replace))?;
+                    self.add(&token, FileAction::Create, Some(FileAction::Replace))?;
                 }
             } else if file.path() == Path::new(NODE_PASSWORD) {
-                self.add(file, Action::Create, state.is_same_node.then_some(Action::Replace))?;
+                self.add(file, FileAction::Create, state.is_same_node.then_some(FileAction::Replace))?;
             } else if is_below(file.path(), K3S_CONFIG) {
-                self.add(file, if needs_settings { Action::Create } else { Action::Extract }, Some(Action::Extract))?;
+                self.add(file, if needs_settings { FileAction::Create } else { FileAction::Extract }, Some(FileAction::Extract))?;
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, file: &Attachment, if_missing: Action, if_different: Option<Action>) -> Result<(), Exit> {
+    fn add(&mut self, file: &Attachment, if_missing: FileAction, if_different: Option<FileAction>) -> Result<(), Exit> {
         let action = match fs::read(file.path()) {
             Ok(own) => if_different.filter(|_| own != file.contents()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(if_missing),
@@ -155,8 +155,8 @@ impl Files {
     }
 
     /// How the state's k3s was installed.
-    pub fn record(&self) -> Option<Record> {
-        Record::find(&self.k3s_files)
+    pub fn record(&self) -> Option<K3sRecord> {
+        K3sRecord::find(&self.k3s_files)
     }
 
     /// Prints what [`Files::put_back`] would do.
@@ -164,9 +164,11 @@ impl Files {
         for (file, action) in &self.files {
             let path = file.path().display();
             match action {
-                Action::Create => println_escaped!("Putting back: {path}"),
-                Action::Replace => println_escaped!("Putting back: {path}, and keeping the present one as *.{KEPT_EXTENSION}N"),
-                Action::Extract => println_escaped!("Saving for you to put back: {OTHER_FILES}{path}"),
+                FileAction::Create => println_escaped!("Putting back: {path}"),
+                FileAction::Replace => {
+                    println_escaped!("Putting back: {path}, and keeping the present one as *.{KEPT_EXTENSION}N")
+                }
+                FileAction::Extract => println_escaped!("Saving for you to put back: {OTHER_FILES}{path}"),
             }
         }
         for dir in &self.outdated {
@@ -198,8 +200,8 @@ impl Files {
         files.sort_by_key(|(file, _)| file.path() == Path::new(KUBEADM_PKI).join("ca.crt") || file.path().ends_with("token"));
         for (file, action) in files {
             let path = match action {
-                Action::Create | Action::Replace => file.path().to_owned(),
-                Action::Extract => {
+                FileAction::Create | FileAction::Replace => file.path().to_owned(),
+                FileAction::Extract => {
                     journal::create()?;
                     Path::new(OTHER_FILES).join(file.path().strip_prefix("/").unwrap_or(file.path()))
                 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::arguments::Request;
+use super::arguments::RestoreArgs;
 use super::choice::{Incumbent, Newer};
 use super::present::Present;
 use super::source::{Checked, Reader};
@@ -35,7 +35,7 @@ pub enum Found {
 
 impl Histories<'_> {
     /// Chooses among the backups that `request` allows and, unless it names a history or a moment, the present store.
-    pub fn search(self, request: &Request) -> Result<Found, Exit> {
+    pub fn search(self, request: &RestoreArgs) -> Result<Found, Exit> {
         let store = self.present.contents().filter(|_| request.history.is_none() && request.at.is_none()).map(|contents| {
             Incumbent { contents, has_losses: self.present.has_losses(), origin: self.ledger.origin(), skips: &self.ledger.skips }
         });
@@ -56,7 +56,7 @@ impl Histories<'_> {
     }
 
     /// The lines of the report about the newest histories other than that of `chosen`.
-    pub fn alternatives(self, chosen: Option<&BackupFile>, request: &Request) -> Vec<String> {
+    pub fn alternatives(self, chosen: Option<&BackupFile>, request: &RestoreArgs) -> Vec<String> {
         let mut seen = BTreeSet::from_iter(chosen.map(|file| (&file.member, file.history())));
         let mut lines = Vec::new();
         for file in
@@ -89,7 +89,7 @@ impl Histories<'_> {
         choice.history.0.last().is_some_and(|chain| self.ledger.has(&chain.full))
     }
 
-    fn compare(self, choice: Choice<'_>, store: Option<&Incumbent<'_>>, request: &Request) -> Result<Found, Exit> {
+    fn compare(self, choice: Choice<'_>, store: Option<&Incumbent<'_>>, request: &RestoreArgs) -> Result<Found, Exit> {
         let end = choice.end();
         let is_peer = is_own(&end, self.config) && !end.is_of(&self.config.name);
         // An old image of the card knows the history, but not its later backups.
@@ -121,7 +121,7 @@ impl Histories<'_> {
     }
 
     /// Lists the present store and the histories, and returns the one that the operator chooses.
-    fn ask(self, mut options: Vec<Choice<'_>>, store: Option<&Incumbent<'_>>, request: &Request) -> Result<Found, Exit> {
+    fn ask(self, mut options: Vec<Choice<'_>>, store: Option<&Incumbent<'_>>, request: &RestoreArgs) -> Result<Found, Exit> {
         let store = store.filter(|store| store.contents.keys > 0);
         println_lossy!("Several histories could be meant:");
         if let Some(store) = store {
@@ -178,6 +178,6 @@ fn found(opened: Option<(BackupFile, Checked)>) -> Found {
     opened.map_or(Found::Nothing, |(file, checked)| Found::Backup(file, Box::new(checked)))
 }
 
-fn selecting(file: &BackupFile, request: &Request) -> Request {
-    Request { member: Some(file.member.clone()), history: Some(file.history()), ..request.clone() }
+fn selecting(file: &BackupFile, request: &RestoreArgs) -> RestoreArgs {
+    RestoreArgs { member: Some(file.member.clone()), history: Some(file.history()), ..request.clone() }
 }

@@ -12,7 +12,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::arguments::Request;
+use super::arguments::RestoreArgs;
 use crate::backup::{BackupFile, Source};
 use crate::board::machine::folder;
 use crate::pending_file::sync_dir;
@@ -30,22 +30,22 @@ pub const SALVAGE: &str = "/var/lib/bramble-restore/salvage.db";
 pub const OTHER_FILES: &str = "/var/lib/bramble-restore/files";
 
 /// The record of the last restore.
-pub struct Journal {
+pub struct LastRestore {
     /// Its revision, or 0. Clients may have seen it, even if its store is now unreadable and the clock is wrong.
     pub last: DatedRevision,
     unfinished: Option<String>,
 }
 
-impl Journal {
+impl LastRestore {
     /// Reads the record. A damaged one counts as none, because the card may be failing.
-    pub fn read() -> Journal {
+    pub fn read() -> LastRestore {
         let last = DatedRevision::read(Path::new(REVISION));
-        Journal { last: last.unwrap_or_default(), unfinished: last.and(fs::read_to_string(UNFINISHED).ok()) }
+        LastRestore { last: last.unwrap_or_default(), unfinished: last.and(fs::read_to_string(UNFINISHED).ok()) }
     }
 
     /// Whether a store at `revision` is the result of an interrupted restore from `source`. After a reboot, it may hold new
     /// writes.
-    pub fn has_restored(&self, source: &Source, request: &Request, revision: i64) -> bool {
+    pub fn has_restored(&self, source: &Source, request: &RestoreArgs, revision: i64) -> bool {
         self.unfinished == Some(label(source, request)) && revision >= self.last.revision
     }
 
@@ -61,7 +61,7 @@ pub fn create() -> Result<(), Exit> {
 }
 
 /// Records a restore that is about to replace the store. `revision` must exceed that of the old store.
-pub fn begin(source: &Source, request: &Request, file: Option<&BackupFile>, revision: i64) -> Result<(), Exit> {
+pub fn begin(source: &Source, request: &RestoreArgs, file: Option<&BackupFile>, revision: i64) -> Result<(), Exit> {
     folder::write(Path::new(REVISION), &format!("{revision}\n"))?;
     folder::write(Path::new(BACKUP), file.map_or("", |file| &file.name))?;
     folder::write(Path::new(COMMAND), &(request.command() + if request.consent.yes { " --yes" } else { "" }))?;
@@ -78,7 +78,7 @@ pub fn restored_file() -> Option<BackupFile> {
     BackupFile::parse(&fs::read_to_string(BACKUP).ok()?, 0)
 }
 
-fn label(source: &Source, request: &Request) -> String {
+fn label(source: &Source, request: &RestoreArgs) -> String {
     format!("{source}{}", request.selection())
 }
 

@@ -6,7 +6,7 @@
 //! present.rs    the state of a store, running or stopped
 //! choice.rs     whether the present store or the chosen backup is newer
 //! histories.rs  opens the chosen backup, or asks which history is meant
-//! plan.rs       what will be restored, and the report of it
+//! candidate.rs  what will be restored, and the report of it
 //! text.rs       describes a state
 //! files.rs      the Kubernetes files that a backup carries
 //! journal.rs    what a later run needs to know about this one
@@ -17,11 +17,11 @@
 //! Nothing changes until the chosen state has been read in full and the operator has agreed.
 
 mod arguments;
+mod candidate;
 mod choice;
 mod files;
 mod histories;
 mod journal;
-mod plan;
 mod present;
 mod replace;
 mod revision;
@@ -33,25 +33,25 @@ use super::machine::service::Service;
 use crate::backup::{BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Consent, Exit, confirm};
-use journal::Journal;
-use plan::Plan;
+use candidate::Candidate;
+use journal::LastRestore;
 use present::Present;
 use revision::Traces;
 use source::{Checked, Reader};
 
-pub use arguments::Request;
+pub use arguments::RestoreArgs;
 pub use files::{Files, Incoming, keep_aside};
 pub use journal::unfinished_command;
 
 /// Runs the command. `identities` are the keys in the request's files.
-pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
+pub fn run(request: &RestoreArgs, identities: Identities) -> Result<(), Exit> {
     let mut opened = Service::open("restore")?;
     let service = &opened;
     service.check_disk_is_mounted()?;
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
     let source = source::resolve(request.source.as_deref(), service)?;
     source.check(&request.to_selection()).map_err(Exit::bad_args)?;
-    let journal = Journal::read();
+    let journal = LastRestore::read();
     // If the store were read first, a running member's own log could seem newer than it.
     let timeline = source.destination().map(|destination| Timeline::list(destination, None, &reader.identities)).transpose();
     let (mut present, ledger) = match Present::inspect(&service.config, reader) {
@@ -78,16 +78,16 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
         Err(refusal) if dry_run => println_escaped!("Note: a real run would refuse, because {}.", refusal.text),
         checked => checked?,
     }
-    let Some(plan) = Plan::make(&source, timeline, &present, &ledger, request, service, reader)? else {
+    let Some(candidate) = Candidate::make(&source, timeline, &present, &ledger, request, service, reader)? else {
         crate::board::k3s::model::report::print_problem();
         return Ok(());
     };
     Staging::check_replaceable(&service.config.data_dir)?;
-    let traces = Traces::gather(service, &plan, &journal);
-    let resumption = resumption(plan.file.as_ref());
-    plan.report(&present);
-    traces.report(&plan, &present);
-    let files = plan_files(&plan, request, service)?;
+    let traces = Traces::gather(service, &candidate, &journal);
+    let resumption = resumption(candidate.file.as_ref());
+    candidate.report(&present);
+    traces.report(&candidate, &present);
+    let files = plan_files(&candidate, request, service)?;
     resumption.report();
     if !request.consent.is_given_to(&[])? {
         return Ok(());
@@ -95,16 +95,16 @@ pub fn run(request: &Request, identities: Identities) -> Result<(), Exit> {
     confirm("Stop bramble.service and restore?", yes)?;
     // The answer may have taken long.
     service.check_others_are_down()?;
-    replace::replace(service, &source, request, plan, &files, &traces, reader)?;
+    replace::replace(service, &source, request, candidate, &files, &traces, reader)?;
     // The state may have brought settings along.
     opened.reread()?;
     replace::start(&opened, resumption)
 }
 
 /// Chooses the files to put back, and reports them.
-fn plan_files(plan: &Plan, request: &Request, service: &Service) -> Result<Files, Exit> {
-    let Some(Checked { backup, .. }) = &plan.backup else { return Ok(Files::default()) };
-    let is_same_node = plan.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
+fn plan_files(candidate: &Candidate, request: &RestoreArgs, service: &Service) -> Result<Files, Exit> {
+    let Some(Checked { backup, .. }) = &candidate.backup else { return Ok(Files::default()) };
+    let is_same_node = candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
     let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
     let state = Incoming { carried: &backup.attachments, bootstrap: bootstrap.as_ref(), is_same_node };
     let files = if request.no_files { Files::without_files(service, state) } else { Files::plan(service, state)? };

@@ -11,17 +11,17 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use super::arguments::Request;
+use super::arguments::RestoreArgs;
+use super::candidate::Candidate;
 use super::files::Files;
 use super::journal;
-use super::plan::Plan;
 use super::revision::Traces;
 use super::source::{Checked, Reader};
 use crate::backup::{Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, Target, save};
 use crate::board::backup::{Resumption, refresh_or_warn};
 use crate::board::k3s::model::facts::carried_files;
 use crate::board::k3s::model::follow_loopback_tls;
-use crate::board::k3s::model::record::Record;
+use crate::board::k3s::model::record::K3sRecord;
 use crate::board::k3s::model::report::print_step_after_replacement;
 use crate::board::machine::service::Service;
 use crate::board::machine::store::block_empty_start;
@@ -30,12 +30,12 @@ use crate::server::{DatedRevision, record_restore};
 use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
 
-/// Stops the service, and carries out `plan`.
+/// Stops the service, and carries out `candidate`.
 pub fn replace(
     service: &Service,
     source: &Source,
-    request: &Request,
-    plan: Plan,
+    request: &RestoreArgs,
+    candidate: Candidate,
     files: &Files,
     traces: &Traces,
     reader: &Reader,
@@ -44,12 +44,12 @@ pub fn replace(
     service.stop()?;
     let prepare = || {
         journal::create()?;
-        let planned = plan.backup.is_some().then_some(plan.state);
-        let (state, old_revision) = final_state(service, plan.backup, plan.rolls_forward.then_some(source), reader)?;
+        let planned = candidate.backup.is_some().then_some(candidate.state);
+        let (state, old_revision) = final_state(service, candidate.backup, candidate.rolls_forward.then_some(source), reader)?;
         let dated = planned.unwrap_or_else(|| DatedRevision::new(state.contents.revision, &[state.lease_renewal]));
         let revision = traces.new_revision(dated, old_revision);
         files.put_back(service)?;
-        journal::begin(source, request, plan.file.as_ref(), revision)?;
+        journal::begin(source, request, candidate.file.as_ref(), revision)?;
         block_empty_start(&service.config.data_dir)?;
         Ok((state, revision))
     };
@@ -80,7 +80,7 @@ pub fn start(service: &Service, resumption: Resumption) -> Result<(), Exit> {
     let member = service.config.dirs().member;
     let device = || fs::metadata(&member).map(|metadata| metadata.dev()).ok();
     let written_to = device();
-    let record = Record::find(&carried_files(service));
+    let record = K3sRecord::find(&carried_files(service));
     refresh_or_warn(&service.config.dirs());
     service.start()?;
     if device() != written_to {

@@ -1,7 +1,7 @@
 //! Gathers what is known about the revisions that clients have seen, which the restored store must exceed.
 
-use super::journal::Journal;
-use super::plan::Plan;
+use super::candidate::Candidate;
+use super::journal::LastRestore;
 use super::present::Present;
 use crate::board::machine::service::Service;
 use crate::data_dir::DataDir;
@@ -17,10 +17,10 @@ pub struct Traces {
 
 impl Traces {
     /// Reads the records of earlier restores, and asks the peers.
-    pub fn gather(service: &Service, plan: &Plan, journal: &Journal) -> Traces {
+    pub fn gather(service: &Service, candidate: &Candidate, journal: &LastRestore) -> Traces {
         let data_dir = &service.config.data_dir;
         let is_reserved = journal.is_unfinished() && journal.last.is_plausible() && DataDir::at(data_dir).staging().exists();
-        let mut used = plan.listed.clone();
+        let mut used = candidate.listed.clone();
         if !is_reserved {
             used.push(journal.last);
         }
@@ -37,14 +37,14 @@ impl Traces {
     }
 
     /// Prints the risks of the new revision, while the operator can still correct the clock.
-    pub fn report(&self, plan: &Plan, present: &Present) {
-        if plan.backup.is_some() && plan.state.age(unix_time()).is_none() {
+    pub fn report(&self, candidate: &Candidate, present: &Present) {
+        if candidate.backup.is_some() && candidate.state.age(unix_time()).is_none() {
             println_lossy!(
                 "Warning: the backup's age is unknown, so the revision may rise too little. Check the clock (timedatectl) first, \
                  or reboot every node afterwards."
             );
         }
-        let revision = self.new_revision(plan.state, present.contents().map_or(0, |store| store.revision));
+        let revision = self.new_revision(candidate.state, present.contents().map_or(0, |store| store.revision));
         if revision >= REVISION_LIMIT_32_BIT {
             println_lossy!(
                 "Warning: the revision will be about {revision}, which is past 2^31. A 32-bit kube-apiserver 1.31 to 1.36 then \

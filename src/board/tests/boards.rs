@@ -2,12 +2,12 @@
 
 use crate::board::cluster::coordinator::facts::{Card, Machine, MemberView};
 use crate::board::cluster::coordinator::plan::Install;
-use crate::board::cluster::member::install_plan::{Action, Facts, Folder, Question};
+use crate::board::cluster::member::install_plan::{Action, Folder, InstallFacts, Question};
 use crate::board::cluster::member::recover::check_quorum_is_lost;
 use crate::board::cluster::member::rejoin::{self, Fate};
 use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, PEER_PORT};
 use crate::board::machine::store::{Store, Summary, Usage};
-use crate::board::remote::membership::{ClusterView, Others, Step, admission_step};
+use crate::board::remote::membership::{ClusterView, MemberChange, Others, admission_step};
 use crate::board::remote::probe::{Probe, Target};
 use crate::pb::etcdserverpb::Member;
 
@@ -166,7 +166,7 @@ impl Boards {
     pub fn install(&mut self, step: &Install, folder: Folder, certificate: u64) -> Result<Vec<String>, String> {
         let at = self.find(&step.board.addresses[0]).ok_or("no route")?;
         let is_update = self.has_quorum(at) && self.running(at).is_some_and(|own| own.ca == folder.ca);
-        let facts = Facts {
+        let facts = InstallFacts {
             installed: self.hosts[at].installed.clone(),
             peers: self.responding_peers(&folder).into_iter().map(|peer| self.running(peer).unwrap().record.clone()).collect(),
             others: if is_update { Others::Running(self.view(at)) } else { self.others(&folder) },
@@ -249,13 +249,13 @@ impl Boards {
         let id = self.next_id();
         while let Some(step) = admission_step(&folder.record.roster, board, &members).map_err(|exit| exit.text)? {
             match step {
-                Step::Remove(dead) if number(&dead.name) != at && self.running(number(&dead.name)).is_some() => {
+                MemberChange::Remove(dead) if number(&dead.name) != at && self.running(number(&dead.name)).is_some() => {
                     return Err("still running".into());
                 }
-                Step::Remove(dead) => members.retain(|member| member.id != dead.id),
-                Step::AddLearner(url) => members.push(Member { id, peer_ur_ls: vec![url], ..Member::default() }),
-                Step::SetPeerUrl(_, url) => members[0].peer_ur_ls = vec![url],
-                Step::Dismiss(_) | Step::Promote(_) => unreachable!(),
+                MemberChange::Remove(dead) => members.retain(|member| member.id != dead.id),
+                MemberChange::AddLearner(url) => members.push(Member { id, peer_ur_ls: vec![url], ..Member::default() }),
+                MemberChange::SetPeerUrl(_, url) => members[0].peer_ur_ls = vec![url],
+                MemberChange::Dismiss(_) | MemberChange::Promote(_) => unreachable!(),
             }
         }
         self.clusters[cluster.id as usize].members = members;

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 
 use crate::board::k3s::model::datastore::Datastore;
-use crate::board::k3s::model::facts::{Facts, StoreFacts, StoreKind};
+use crate::board::k3s::model::facts::{K3sFacts, StoreFacts, StoreKind};
 use crate::board::k3s::model::installation::{Activity, Role};
-use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::journal::Direction;
 use crate::board::k3s::model::state::{self, LEAVE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH, State};
 use crate::board::k3s::model::token::{Fit, Token, Tokens};
 use crate::board::k3s::single::plan::{self, Choice, Leave, Switch};
@@ -54,7 +54,7 @@ struct Board {
     has_unit_drop_in: bool,
     carried: Option<Cluster>,
     /// The unfinished command, and whether the store is a copy.
-    journal: Option<(Command, bool)>,
+    journal: Option<(Direction, bool)>,
     backups: Vec<(Cluster, bool)>,
     last_id: u64,
 }
@@ -70,7 +70,7 @@ impl Cluster {
 }
 
 impl Board {
-    fn facts(&self) -> Facts {
+    fn facts(&self) -> K3sFacts {
         let k3s = &self.k3s;
         let datastore = match k3s {
             K3s { drop_in: Some(_), .. } => Datastore::Bramble,
@@ -89,7 +89,7 @@ impl Board {
             bootstrap_key: self.store.map(|store| store.token().key),
             api_servers: self.runs_on_store().into(),
         };
-        Facts {
+        K3sFacts {
             tokens: Tokens {
                 configured: k3s.password.and_then(|password| Token::parse(password.to_string().as_bytes())),
                 file: k3s.token.map(Cluster::token),
@@ -102,7 +102,7 @@ impl Board {
             has_record: self.carried.is_some(),
             is_misconnected: k3s.drop_in != Some(self.is_closed),
             serves_sqlite: self.is_running() && k3s.serves_sqlite,
-            ..Facts::sample(k3s.role.clone().unwrap_or(Role::Absent), datastore, store)
+            ..K3sFacts::sample(k3s.role.clone().unwrap_or(Role::Absent), datastore, store)
         }
     }
 
@@ -164,7 +164,7 @@ impl Board {
     }
 
     /// Runs the first `count` steps. After an interruption, the board reboots.
-    fn run(&mut self, command: Command, steps: &[&dyn Fn(&mut Board)], count: usize) {
+    fn run(&mut self, command: Direction, steps: &[&dyn Fn(&mut Board)], count: usize) {
         self.journal = Some((command, self.journal.is_some_and(|(_, is_copy)| is_copy)));
         self.set_activity(Activity::Stopped);
         for step in steps.iter().take(count) {
@@ -209,7 +209,7 @@ impl Board {
                 board.carried = step.source().and(board.k3s.token);
             }
             if step != Switch::Adjust {
-                board.journal = Some((Command::Switch, step.source().is_some()));
+                board.journal = Some((Direction::Switch, step.source().is_some()));
             }
             if step == Switch::Fresh(None) {
                 board.k3s = K3s { token: None, extracted: None, ..board.k3s.clone() };
@@ -223,7 +223,7 @@ impl Board {
             }
         };
         let retire = |board: &mut Board| board.k3s.has_tombstone |= board.k3s.sqlite.take().is_some() || board.k3s.role.is_some();
-        self.run(Command::Switch, &[&prepare, &commit, &put_back, &retire], count);
+        self.run(Direction::Switch, &[&prepare, &commit, &put_back, &retire], count);
         true
     }
 
@@ -231,7 +231,7 @@ impl Board {
         let export = |board: &mut Board| {
             board.k3s.sqlite = board.store;
             board.k3s.has_tombstone = false;
-            board.journal = Some((Command::Leave, true));
+            board.journal = Some((Direction::Leave, true));
         };
         let select = |board: &mut Board| board.select(None);
         let finish = |board: &mut Board| {
@@ -239,9 +239,9 @@ impl Board {
             board.is_closed &= board.store.is_some();
         };
         match plan::leave(&self.facts()) {
-            Ok(Leave::Export) => self.run(Command::Leave, &[&export, &select, &finish], count),
-            Ok(Leave::Finish) => self.run(Command::Leave, &[&finish], count),
-            Ok(Leave::Detach) => self.run(Command::Leave, &[&select], WHOLE),
+            Ok(Leave::Export) => self.run(Direction::Leave, &[&export, &select, &finish], count),
+            Ok(Leave::Finish) => self.run(Direction::Leave, &[&finish], count),
+            Ok(Leave::Detach) => self.run(Direction::Leave, &[&select], WHOLE),
             Ok(Leave::Nothing) | Err(_) => return false,
         }
         true

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::boards::{Boards, COUNT, number};
 use crate::board::cluster::coordinator::facts::{Directory, Survey};
-use crate::board::cluster::coordinator::plan::{Command, Plan, plan};
+use crate::board::cluster::coordinator::plan::{Command, Rollout, plan};
 use crate::board::cluster::coordinator::survey::explore;
 use crate::board::cluster::member::install_plan::Folder;
 use crate::board::cluster::pki::client_folder::folder_name;
@@ -76,7 +76,7 @@ impl Laptop {
         Ok(())
     }
 
-    fn save(&mut self, plan: &Plan, boards: &mut Boards) {
+    fn save(&mut self, plan: &Rollout, boards: &mut Boards) {
         self.directory = Directory { clients: vec!["app".into()], ..plan.directory.clone() };
         self.directory.ca.get_or_insert_with(|| new_hash(boards));
         let record = &mut self.directory.record;
@@ -91,7 +91,7 @@ impl Laptop {
     }
 
     /// Takes the plan's steps, and returns the warnings and errors.
-    fn install(&self, plan: &Plan, run: Run, boards: &mut Boards) -> Vec<String> {
+    fn install(&self, plan: &Rollout, run: Run, boards: &mut Boards) -> Vec<String> {
         let mut reports = plan.gaps.clone();
         let mut steps = 0..run.installs;
         let record = &self.directory.record;

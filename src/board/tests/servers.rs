@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::board::k3s::model::handover::{Handover, LogEnd, Stage};
-use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::journal::Direction;
 use crate::board::k3s::several::plan;
 use crate::board::k3s::several::protocol::{Report, Server, Step};
 use crate::host::sim::{self, SimRandom};
@@ -66,12 +66,15 @@ impl World {
     fn record(&self, at: usize) -> Handover {
         let names = NAMES[..self.boards.len()].iter().map(|name| (*name).to_owned()).collect();
         let board = &self.boards[at];
-        board.record.clone().unwrap_or(Handover::new(if board.is_installed { Command::Leave } else { Command::Switch }, names))
+        board
+            .record
+            .clone()
+            .unwrap_or(Handover::new(if board.is_installed { Direction::Leave } else { Direction::Switch }, names))
     }
 
     fn reports(&self) -> Vec<Report> {
         let report = |at: usize| {
-            let has_reached = Some(if self.boards[at].etcd.is_some() { Command::Leave } else { Command::Switch });
+            let has_reached = Some(if self.boards[at].etcd.is_some() { Direction::Leave } else { Direction::Switch });
             let server = Some(Server { has_joined: at != 1, has_reached, ..Server::default() });
             Report { record: self.record(at), server, membership: None, obstacle: None, details: Vec::new(), risks: Vec::new() }
         };
@@ -227,8 +230,8 @@ impl World {
     }
 
     /// Returns whether every step has succeeded. After a failure, each other board of the round may or may not take its step.
-    fn run(&mut self, goal: Command) -> bool {
-        let goal = if plan::is_returning(&self.reports()) { Command::Leave } else { goal };
+    fn run(&mut self, goal: Direction) -> bool {
+        let goal = if plan::is_returning(&self.reports()) { Direction::Leave } else { goal };
         plan::check(&NAMES[..self.boards.len()], &self.reports(), goal).unwrap_or_else(|why| panic!("{why}: {:#?}", self.boards));
         for _ in 0..50 {
             let Some((step, boards)) = plan::next(&self.reports(), goal).unwrap() else { return true };
@@ -249,17 +252,17 @@ impl World {
     }
 
     /// The first run may have to complete a return.
-    fn assert_reaches(&mut self, goal: Command) {
+    fn assert_reaches(&mut self, goal: Direction) {
         self.failure = None;
         self.works_on_bramble = true;
         assert!(self.run(goal) && self.run(goal) && self.serve().is_some());
         let is_there =
-            |board: &Board| board.record.is_none() && !board.is_held && board.etcd.is_some() == (goal == Command::Leave);
+            |board: &Board| board.record.is_none() && !board.is_held && board.etcd.is_some() == (goal == Direction::Leave);
         assert!(self.boards.iter().all(is_there), "{:#?}", self.boards);
     }
 }
 
-const GOALS: [Command; 2] = [Command::Switch, Command::Leave];
+const GOALS: [Direction; 2] = [Direction::Switch, Direction::Leave];
 
 #[test]
 fn each_board_fails_at_each_part_of_each_step() {
@@ -270,9 +273,9 @@ fn each_board_fails_at_each_part_of_each_step() {
                 failure: Some((failure / MAX_PARTS, failure % MAX_PARTS)),
                 ..World::new(failure, count)
             };
-            world.run(Command::Switch);
+            world.run(Direction::Switch);
             if world.failure.is_some() {
-                world.run(Command::Leave);
+                world.run(Direction::Leave);
             }
             world.assert_reaches(goal);
         }
@@ -316,9 +319,9 @@ fn stores_that_the_owner_has_both_started_are_refused() {
 fn return_needs_only_a_majority_of_readable_stores() {
     let mut reports = reports_at([Stage::Drained; 3]);
     reports[1].record.log_end = None;
-    assert_eq!(plan::next(&reports, Command::Leave), Ok(Some((Step::Restore, vec![0]))));
+    assert_eq!(plan::next(&reports, Direction::Leave), Ok(Some((Step::Restore, vec![0]))));
     reports[2].record.log_end = None;
-    assert!(plan::next(&reports, Command::Leave).unwrap_err().contains("too few"));
+    assert!(plan::next(&reports, Direction::Leave).unwrap_err().contains("too few"));
 }
 
 #[test]
@@ -326,7 +329,7 @@ fn server_joins_after_the_one_that_it_names_but_awaits_no_other() {
     for (last, follows, expected) in [(Stage::Drained, Some(2), 2), (Stage::Releasing, Some(2), 2), (Stage::Releasing, None, 1)] {
         let mut reports = reports_at([Stage::Released, Stage::Drained, last]);
         reports[1].server.as_mut().unwrap().follows = follows;
-        assert_eq!(plan::next(&reports, Command::Leave).unwrap().unwrap().1, [expected]);
+        assert_eq!(plan::next(&reports, Direction::Leave).unwrap().unwrap().1, [expected]);
     }
 }
 
@@ -335,7 +338,7 @@ fn servers_with_other_settings_or_datastores_are_refused() {
     let mut reports = reports_at([Stage::Bramble; 3]);
     reports[2].server.as_mut().unwrap().critical.push(("embedded-registry".into(), "true".into()));
     assert!(
-        plan::check(&NAMES[..3], &reports, Command::Leave).unwrap_err().contains("embedded-registry differs between a and c")
+        plan::check(&NAMES[..3], &reports, Direction::Leave).unwrap_err().contains("embedded-registry differs between a and c")
     );
-    assert!(plan::check(&NAMES[..3], &reports, Command::Switch).unwrap_err().contains("k3s on a has a datastore"));
+    assert!(plan::check(&NAMES[..3], &reports, Direction::Switch).unwrap_err().contains("k3s on a has a datastore"));
 }

@@ -116,7 +116,7 @@ impl Run for Cluster {
             _ if Format::requested(line)? != Format::Simple => Err(Exit::bad_feature("cluster supports only --write-out=simple")),
             Subcommand::Init(init) => init.run(&Command::Init(parse_boards(&init.boards)?)),
             Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => {
-                install::install(&lossless::path(&folder), &install::Options { new_cluster, no_wait, remove, yes, dry_run })
+                install::install(&lossless::path(&folder), &install::InstallArgs { new_cluster, no_wait, remove, yes, dry_run })
             }
             Subcommand::Add(add) => add.run(&Command::Add(parse_boards(&add.boards)?)),
             Subcommand::Replace(replace) => {

@@ -52,7 +52,7 @@ impl Run for Status {
         let endpoints = session.endpoints();
         let mut failed = None;
         for (at, endpoint) in endpoints.iter().enumerate() {
-            let page = Request { session: &session, line, endpoint, accept }.fetch();
+            let page = PageRequest { session: &session, line, endpoint, accept }.fetch();
             let flags = ConnectionFlags::new(line, endpoint);
             let code = page.as_ref().err().map(|outage| outage.code);
             match page {
@@ -168,14 +168,14 @@ impl Miss {
 }
 
 /// The request for one endpoint's page.
-struct Request<'a> {
+struct PageRequest<'a> {
     session: &'a Session,
     line: &'a CommandLine,
     endpoint: &'a str,
     accept: &'a str,
 }
 
-impl Request<'_> {
+impl PageRequest<'_> {
     /// Fetches the page. A server that may be starting gets the whole timeout, on which scripts rely. One that systemd shows is
     /// not going to respond gets less, unless the user has chosen a timeout.
     fn fetch(&self) -> Result<Bytes, Box<Outage>> {

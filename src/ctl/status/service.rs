@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use super::Miss;
 use super::problem::Problem;
-use crate::board::machine::service::{STARTING_STATUS, State, Unit};
+use crate::board::machine::service::{STARTING_STATUS, Unit, UnitState};
 use crate::board::operation::outage::{self, Cause};
 use crate::client::Endpoint;
 use crate::config::is_board_certificate;
@@ -36,10 +36,10 @@ pub fn listens_at(unit: &Unit, endpoint: &str) -> bool {
 /// The problem that explains `miss`, or `None` if the error of the request says all that is known.
 pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
     let cause = match unit.state {
-        State::Running => None,
+        UnitState::Running => None,
         // A starting server may be restoring or converting its store by itself.
-        State::Starting => outage::changed_address(),
-        State::Stopped | State::Stopping | State::Restarting | State::Failed => outage::missing_store(unit),
+        UnitState::Starting => outage::changed_address(),
+        UnitState::Stopped | UnitState::Stopping | UnitState::Restarting | UnitState::Failed => outage::missing_store(unit),
     };
     if let Some(Cause { id, message, command }) = cause {
         return Some(Problem::critical(id, message, Some(&command)));
@@ -48,12 +48,12 @@ pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
         _ if unit.is_running() => return describe_running(unit, miss, endpoint),
         "masked" => stopped("bramble.service is masked.", "sudo systemctl unmask bramble && sudo systemctl start bramble"),
         "bad-setting" | "error" => failing("its unit file is invalid", "systemctl status bramble"),
-        _ if matches!(unit.state, State::Restarting | State::Failed) => describe_failure(unit),
+        _ if matches!(unit.state, UnitState::Restarting | UnitState::Failed) => describe_failure(unit),
         _ if unit.is_stopped() && !matches!(unit.property("Job"), "" | "0") => {
             starting("waiting for the network or for its data disk.", "systemctl list-jobs")
         }
         _ if unit.is_stopped() => describe_stop(miss),
-        _ if unit.state == State::Stopping => match reported_failure(unit) {
+        _ if unit.state == UnitState::Stopping => match reported_failure(unit) {
             Some(_) => describe_failure(unit),
             None => stopped("bramble.service is stopping.", SHOW_LOG),
         },

@@ -20,7 +20,6 @@ mod donor;
 mod effects;
 mod failover;
 mod forwarding;
-mod handover;
 mod heap_trim;
 mod history;
 mod leadership;
@@ -36,6 +35,7 @@ mod scrubs;
 mod settings;
 mod snapshots;
 mod stalls;
+mod step_down;
 mod tick;
 mod unchanged;
 
@@ -65,7 +65,6 @@ use disk_space::DiskSpace;
 use donor::Donor;
 use failover::Failover;
 use forwarding::{Forwarding, PeerRequest};
-use handover::Handover;
 use heap_trim::HeapTrim;
 use history::HistoryRecorder;
 use leadership::LeaderState;
@@ -81,6 +80,7 @@ use scrubs::Scrubs;
 pub(super) use settings::{Checks, Settings, Thresholds};
 use snapshots::{IncomingSnapshot, OutgoingSnapshots};
 use stalls::Stalls;
+use step_down::StepDown;
 use tick::Ticker;
 
 /// Drives one member's Raft core and state machine.
@@ -114,7 +114,7 @@ pub(super) struct EventLoop {
     failover: Failover,
     presence: Presence,
     disk_space: DiskSpace,
-    handover: Handover,
+    step_down: StepDown,
     consistency: ConsistencyCheck,
 
     // Periodic work.
@@ -177,7 +177,7 @@ impl EventLoop {
             failover: Failover::new(&settings),
             presence: Presence::new(shared.clone(), &settings, now, ready),
             disk_space: DiskSpace::default(),
-            handover: Handover::default(),
+            step_down: StepDown::default(),
             consistency: ConsistencyCheck::new(shared.clone(), &settings, now),
             ticker: Ticker::new(now),
             compactor,

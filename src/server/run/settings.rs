@@ -13,7 +13,7 @@ pub(crate) struct Settings {
     pub request_timeout: Duration,
     pub thresholds: Thresholds,
     /// Committed entries are applied ahead of the WAL while fewer bytes than this are unsynced.
-    pub lead_bytes: usize,
+    pub apply_ahead_bytes: usize,
     /// Applying one batch of entries for longer than this logs a warning.
     pub warning_apply: Duration,
     pub election_timeout: Duration,

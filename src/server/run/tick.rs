@@ -45,7 +45,7 @@ impl EventLoop {
             metrics::LATE_HEARTBEATS.inc();
         }
         self.core.step(Event::Tick)?;
-        let steps = self.handover.tick(now, &self.core, &self.shared);
+        let steps = self.step_down.tick(now, &self.core, &self.shared);
         self.time_out_requests(now, if steps.fails_requests { self.settings.tick } else { self.settings.request_timeout });
         self.reconfig.sample_connections(now, &self.core, &*self.io.peers);
         self.retry_membership_changes(now)?;
@@ -118,7 +118,11 @@ impl EventLoop {
         if self.disk_space.set_full(has_peers && self.shared.admission.is_disk_full(), now) {
             self.reclaim_wal();
         }
-        self.core.apply_ahead(if has_peers && self.shared.admission.had_space_for_lead() { self.settings.lead_bytes } else { 0 });
+        self.core.apply_ahead(if has_peers && self.shared.admission.had_space_to_apply_ahead() {
+            self.settings.apply_ahead_bytes
+        } else {
+            0
+        });
         let is_leader = self.core.is_leader() && has_peers;
         self.shared.admission.set_quorum_full(is_leader && self.disk_space.blocks_quorum(&self.core, &self.contacts));
         if !is_leader && self.disk_space.claim_report(now) {

@@ -257,7 +257,7 @@ fn settings(config: &Config, tuning: Tuning, checks: Checks) -> Settings {
             entries: config.snapshot_count.max(1).saturating_mul(ENTRIES_PER_SNAPSHOT_COUNT),
             interval: tuning.checkpoint_interval,
         },
-        lead_bytes: 2 * max_inflight_bytes(config),
+        apply_ahead_bytes: 2 * max_inflight_bytes(config),
         warning_apply: config.warning_apply_duration,
         election_timeout: config.election_timeout,
         fast_failover: config.fast_failover,

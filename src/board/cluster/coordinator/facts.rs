@@ -1,4 +1,4 @@
-//! The input of a plan: the CA's directory, and what `--ssh` has found at the boards' addresses.
+//! The input of a rollout: the CA's directory, and what `--ssh` has found at the boards' addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -49,22 +49,22 @@ pub fn run(command: &Command, options: &Options) -> Result<Surveyed, Exit> {
     let directory = &workspace.directory;
     let survey =
         if options.ssh.is_enabled { survey::explore(command.addresses(directory), directory, &inspect) } else { Survey::new() };
-    let plan = plan::plan(command, directory, &survey)?;
-    for line in plan.notes.iter().flat_map(|note| note.lines()) {
+    let rollout = plan::plan(command, directory, &survey)?;
+    for line in rollout.notes.iter().flat_map(|note| note.lines()) {
         println_escaped!("{line}");
     }
-    let steps = Steps { plan: &plan, options };
+    let steps = Steps { rollout: &rollout, options };
     if options.dry_run {
         steps.describe();
         println_lossy!("{DRY_RUN}");
         return Ok(Surveyed::default());
     }
-    if let Some(question) = plan.question {
+    if let Some(question) = rollout.question {
         confirm(question, options.yes)?;
     }
-    workspace.save(plan.directory.clone(), &plan.renewed)?;
+    workspace.save(rollout.directory.clone(), &rollout.renewed)?;
     steps.take()?;
     let (k3s_servers, others) =
-        plan.directory.record.roster.boards.into_iter().partition(|board| with_k3s.borrow().contains(&board.addresses[0]));
+        rollout.directory.record.roster.boards.into_iter().partition(|board| with_k3s.borrow().contains(&board.addresses[0]));
     Ok(Surveyed { k3s_servers, others })
 }

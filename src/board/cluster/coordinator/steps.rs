@@ -1,6 +1,6 @@
 //! The steps on the boards that complete a command. They are printed, or taken through `--ssh`, in the same order.
 
-use super::plan::{Install, OnFailure, Plan};
+use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
 use crate::board::machine::folder::{INSTALLED, ROSTER};
 use crate::escape::shell_word;
@@ -11,7 +11,7 @@ const DISABLE: &str = "systemctl disable --now bramble";
 
 /// The steps of a plan.
 pub struct Steps<'a> {
-    pub plan: &'a Plan,
+    pub rollout: &'a Rollout,
     pub options: &'a Options,
 }
 
@@ -19,15 +19,15 @@ impl Steps<'_> {
     /// Says what the steps would do.
     pub fn describe(&self) {
         let boards =
-            self.plan.directory.record.roster.join(" ", &|board| format!("{}={}", board.name, board.addresses.join(",")));
+            self.rollout.directory.record.roster.join(" ", &|board| format!("{}={}", board.name, board.addresses.join(",")));
         println_lossy!("The boards would be: {boards}");
-        for install in &self.plan.installs {
+        for install in &self.rollout.installs {
             println_lossy!("Would install: {}{}", install.board.name, self.flags(install));
         }
-        for board in &self.plan.disabled {
+        for board in &self.rollout.disabled {
             println_lossy!("Would disable bramble.service on {}", board.name);
         }
-        for gap in &self.plan.gaps {
+        for gap in &self.rollout.gaps {
             println_escaped!("Warning: {gap}.");
         }
     }
@@ -35,19 +35,19 @@ impl Steps<'_> {
     /// Takes the steps with `--ssh`, or else prints them.
     pub fn take(&self) -> Result<(), Exit> {
         if !self.options.ssh.is_enabled {
-            if !self.plan.installs.is_empty() {
+            if !self.rollout.installs.is_empty() {
                 println_lossy!(
                     "Next, with Bramble installed on each board, run these steps in order. With --ssh, this command runs them.\n"
                 );
-                self.print(&self.plan.installs);
+                self.print(&self.rollout.installs);
             }
             return Ok(());
         }
-        for gap in &self.plan.gaps {
+        for gap in &self.rollout.gaps {
             println_escaped!("Warning: {gap}.");
         }
         self.install()?;
-        for board in &self.plan.disabled {
+        for board in &self.rollout.disabled {
             println_lossy!("\nDisabling bramble.service on {}.", board.name);
             // The address may belong to another machine by now.
             let is_this_board = format!("grep -qx \"this {}\" {INSTALLED}/{ROSTER}", board.name);
@@ -55,8 +55,8 @@ impl Steps<'_> {
                 println_escaped!("Skipping {}: {why}. If it still runs, run `sudo {DISABLE}` there.", board.name);
             }
         }
-        if self.plan.must_reach_all && !self.plan.gaps.is_empty() {
-            return Err(Exit::error(format!("some members may still accept revoked keys: {}", self.plan.gaps.join("; "))));
+        if self.rollout.must_reach_all && !self.rollout.gaps.is_empty() {
+            return Err(Exit::error(format!("some members may still accept revoked keys: {}", self.rollout.gaps.join("; "))));
         }
         println_lossy!("\nThe folders are installed.");
         Ok(())
@@ -64,7 +64,7 @@ impl Steps<'_> {
 
     fn install(&self) -> Result<(), Exit> {
         let mut failures = Vec::new();
-        let remaining = self.plan.run(&mut |install| {
+        let remaining = self.rollout.run(&mut |install| {
             let name = &install.board.name;
             let host = &install.board.addresses[0];
             println_lossy!("\nInstalling the folder of {name} on {host}.");
@@ -82,7 +82,7 @@ impl Steps<'_> {
         Err(Exit::error(format!(
             "{}. Correct the cause, and {}, or run the remaining steps",
             failures.join("; "),
-            self.plan.retry
+            self.rollout.retry
         )))
     }
 
@@ -107,7 +107,7 @@ impl Steps<'_> {
             let flags = self.flags(install);
             println_escaped!("  scp -r {source} {target} && ssh -t {login} sudo bramble cluster install {name}{flags}");
         }
-        for board in &self.plan.disabled {
+        for board in &self.rollout.disabled {
             println_lossy!("  ssh -t {} sudo {DISABLE}", ssh.login(&board.addresses[0]));
         }
     }

@@ -9,9 +9,9 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
 
-use super::install_plan::{Action, Decision, Facts, Folder, Question};
+use super::install_plan::{Action, Decision, Folder, InstallFacts, Question};
 use super::restart::StartedWith;
-use super::settings::Settings;
+use super::settings::MemberSettings;
 use super::{configuration, founding, peer_urls, rejoin, removal, report};
 use crate::board::backup::resume_on_new_card;
 use crate::board::cluster::pki::certificates;
@@ -33,7 +33,7 @@ use crate::pending_file::parent;
 use crate::terminal::{DRY_RUN, Exit, confirm_unless_flag};
 
 /// The flags of the command.
-pub struct Options {
+pub struct InstallArgs {
     /// `--new-cluster`: the operator has agreed to found the cluster.
     pub new_cluster: bool,
     /// `--no-wait`: a missing quorum is no error.
@@ -50,15 +50,15 @@ struct Installer<'a> {
     /// Has the folder's boards and client certificate.
     service: Service,
     dir: &'a Path,
-    options: &'a Options,
-    facts: Facts,
+    options: &'a InstallArgs,
+    facts: InstallFacts,
     /// The record to install.
     record: Record,
-    settings: Settings,
+    settings: MemberSettings,
 }
 
 /// Installs the folder `dir`, and returns when this board is a voting member.
-pub fn install(dir: &Path, options: &Options) -> Result<(), Exit> {
+pub fn install(dir: &Path, options: &InstallArgs) -> Result<(), Exit> {
     let folder = read_folder(dir)?;
     let board = folder.board.clone();
     if options.remove.contains(&board.name) {
@@ -78,7 +78,7 @@ pub fn install(dir: &Path, options: &Options) -> Result<(), Exit> {
         println_escaped!("Warning: {warning}.");
     }
     service.boards = Some((record.roster.clone(), board.clone()));
-    let settings = Settings::new(&record.roster, &board).adapt_to(&service.found)?;
+    let settings = MemberSettings::new(&record.roster, &board).adapt_to(&service.found)?;
     let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;
     report::plan(&decision, &board.name, &options.remove);
     if options.dry_run {
@@ -112,7 +112,7 @@ fn client_tls(dir: &Path, record: &Record) -> Tls {
     if is_complete { Tls { crl_file: Some(installed), ..tls } } else { tls }
 }
 
-fn inspect(service: &Service, dir: &Path, folder: Folder, options: &Options) -> Result<(Facts, Others), Exit> {
+fn inspect(service: &Service, dir: &Path, folder: Folder, options: &InstallArgs) -> Result<(InstallFacts, Others), Exit> {
     let Folder { board, record, .. } = &folder;
     let installed = read_folder(Path::new(INSTALLED)).ok().filter(|_| Path::new(DROP_IN).exists());
     let is_running_member =
@@ -127,7 +127,7 @@ fn inspect(service: &Service, dir: &Path, folder: Folder, options: &Options) -> 
     } else {
         Others::find(&record.roster, board, &service.tls)
     };
-    let facts = Facts {
+    let facts = InstallFacts {
         folder,
         installed,
         peers: probe::records(&service.other_boards(), &service.tls),

@@ -18,7 +18,7 @@ pub struct Folder {
 }
 
 /// Everything that the decisions depend on, except the store, which is read only if necessary.
-pub struct Facts {
+pub struct InstallFacts {
     pub folder: Folder,
     /// The folder with which the service is configured.
     pub installed: Option<Folder>,
@@ -63,7 +63,7 @@ pub enum Question {
 /// An action, and its question if it has one.
 pub type Decision = (Action, Option<Question>);
 
-impl Facts {
+impl InstallFacts {
     /// The installed folder, if it has this folder's CA or the one that it replaces.
     fn predecessor(&self) -> Option<&Folder> {
         self.installed.as_ref().filter(|old| old.ca == self.folder.ca || self.folder.record.revoked.contains(&old.ca))
@@ -124,7 +124,7 @@ impl Facts {
         ))
     }
 
-    /// Chooses the action. `roster` is that of [`Facts::record`].
+    /// Chooses the action. `roster` is that of [`InstallFacts::record`].
     pub fn decide(&self, roster: &Roster, read_store: impl FnOnce() -> Result<Store, Exit>) -> Result<Decision, Exit> {
         let board = &self.folder.board;
         let is_removed =
@@ -238,7 +238,7 @@ mod tests {
             keys: Vec::new(),
             record: Record::default(),
         };
-        let facts = Facts {
+        let facts = InstallFacts {
             installed: is_installed.then(|| folder.clone()),
             folder,
             peers: Vec::new(),

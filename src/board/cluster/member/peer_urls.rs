@@ -4,7 +4,7 @@
 //! A URL changes only after the member has responded at the new address, so a mistyped address cuts no member off.
 
 use crate::board::cluster::pki::roster::{Board, PEER_PORT, Roster};
-use crate::board::remote::membership::{self, Quorum, Step};
+use crate::board::remote::membership::{self, MemberChange, Quorum};
 use crate::board::remote::probe;
 use crate::config::Tls;
 use crate::pb::etcdserverpb::Member;
@@ -29,13 +29,13 @@ pub fn update(quorum: &mut Quorum, roster: &Roster, tls: &Tls) -> Result<(), Exi
     quorum.converge(&|members| Ok(next_step(&moved, members)))
 }
 
-fn next_step(moved: &[(u64, &Board)], members: &[Member]) -> Option<Step> {
+fn next_step(moved: &[(u64, &Board)], members: &[Member]) -> Option<MemberChange> {
     moved.iter().find_map(|&(id, board)| {
         let member = members.iter().find(|member| member.id == id)?;
         let url = board.url(PEER_PORT);
         let is_taken = members.iter().any(|other| other.id != id && other.peer_ur_ls.contains(&url));
         let url = if is_taken { interim_url(board) } else { url };
-        (member.peer_ur_ls != [url.as_str()]).then_some(Step::SetPeerUrl(id, url))
+        (member.peer_ur_ls != [url.as_str()]).then_some(MemberChange::SetPeerUrl(id, url))
     })
 }
 

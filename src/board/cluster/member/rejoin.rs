@@ -33,7 +33,7 @@ struct Rejoiner<'a> {
 }
 
 /// The cluster to join.
-struct Found {
+struct RunningCluster {
     quorum: Quorum,
     /// The board that has responded.
     source: String,
@@ -57,7 +57,7 @@ pub fn rejoin(source: Option<&str>, yes: bool, dry_run: bool) -> Result<(), Exit
         return rejoiner.describe(own.as_ref(), source.is_some());
     }
     let prepared = rejoiner.prepare(own.as_ref(), source.is_some()).inspect_err(|_| service.undo_stop());
-    let Found { mut quorum, source } = prepared?;
+    let RunningCluster { mut quorum, source } = prepared?;
     let identity = service.start_and_ask(&|| membership::local_identity(&service.tls))?;
     quorum.complete(board, identity.member_id)?;
     match super::report::voters(&quorum.members, roster, board, &service.tls).first() {
@@ -108,7 +108,7 @@ impl Rejoiner<'_> {
     }
 
     /// Makes this board a learner of the cluster, with that learner's store or none. `own` is its running member.
-    fn prepare(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<Found, Exit> {
+    fn prepare(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<RunningCluster, Exit> {
         let healthy = own.filter(|own| own.has_quorum);
         if let Some(own) = healthy {
             self.leave_quorum(own, is_source_named)?;
@@ -138,7 +138,7 @@ impl Rejoiner<'_> {
     }
 
     /// Returns whether the store is to be moved aside, after asking if that gives up writes.
-    fn agree(&mut self, store: &Store, found: &Found) -> Result<bool, Exit> {
+    fn agree(&mut self, store: &Store, found: &RunningCluster) -> Result<bool, Exit> {
         let store = store.intact().cloned().unwrap_or_default();
         let fate = decide(&store, self.service.config.dirs().verdict(), self.board, &found.quorum.view())?;
         if fate == Fate::GiveUp && (self.dry_run || !self.is_confirmed) {
@@ -176,7 +176,7 @@ impl Rejoiner<'_> {
     }
 
     /// Waits for a source with a quorum.
-    fn find(&mut self, is_source_named: bool) -> Result<Found, Exit> {
+    fn find(&mut self, is_source_named: bool) -> Result<RunningCluster, Exit> {
         let mut start = Instant::now();
         let mut may_choose = is_source_named && !self.dry_run;
         loop {
@@ -211,7 +211,7 @@ impl Rejoiner<'_> {
     }
 
     /// The inner error says why no source has a quorum now.
-    fn find_once(&self) -> Result<Result<Found, String>, Exit> {
+    fn find_once(&self) -> Result<Result<RunningCluster, String>, Exit> {
         let results = probe::all(&self.sources, &self.service.tls);
         let healthy: Vec<&Probe> = results.iter().flatten().filter(|probe| probe.has_quorum).collect();
         let Some(first) = healthy.first() else {
@@ -225,7 +225,7 @@ impl Rejoiner<'_> {
             )));
         }
         let quorum = Quorum::at(membership::client(&first.target.url, &self.service.tls));
-        Ok(quorum.map(|quorum| Found { quorum, source: first.target.name.clone() }))
+        Ok(quorum.map(|quorum| RunningCluster { quorum, source: first.target.name.clone() }))
     }
 
     /// The server refuses to start on the temporary files of an interrupted restore.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use super::settings::{KEY_CREDENTIAL, Settings};
+use super::settings::{KEY_CREDENTIAL, MemberSettings};
 use crate::board::cluster::pki::roster::{PEER_PORT, Roster};
 use crate::board::machine::folder::{self, INSTALLED, MEMBER_KEY};
 use crate::board::machine::service::{Restart, Service, Unit};
@@ -28,10 +28,10 @@ pub struct StartedWith {
 
 /// Why a member needs a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Change {
+enum RestartCause {
     OwnAddress,
     Key,
-    Settings,
+    MemberSettings,
     Binary,
     PeerAddresses,
 }
@@ -48,30 +48,30 @@ impl StartedWith {
     }
 
     /// Restarts the member if it needs that for the files that are now installed. Fails if the cluster cannot spare it.
-    pub fn restart_if_outdated(&self, settings: &Settings, roster: &Roster, service: &Service) -> Result<(), Exit> {
+    pub fn restart_if_outdated(&self, settings: &MemberSettings, roster: &Roster, service: &Service) -> Result<(), Exit> {
         let own = probe::local(&service.tls);
         let has_lost_peers = own.as_ref().is_ok_and(|own| self.has_lost_peers(own, roster));
-        let Some(change) = self.change(settings)?.or(has_lost_peers.then_some(Change::PeerAddresses)) else {
+        let Some(change) = self.change(settings)?.or(has_lost_peers.then_some(RestartCause::PeerAddresses)) else {
             println_lossy!("Updated {INSTALLED}. The running member reloads its certificates and the revoked keys.");
             return Ok(());
         };
         let what = change.describe();
         // The new certificate is not valid at the old address, so a member that has moved cannot go on as it is.
-        let condition = if change == Change::OwnAddress { Restart::Regardless } else { Restart::IfSpare };
+        let condition = if change == RestartCause::OwnAddress { Restart::Regardless } else { Restart::IfSpare };
         println_lossy!("Restarting the member for {what}.");
         service.restart(condition).map_err(|exit| Exit::error(format!("the folder is installed, but {}", exit.text)))
     }
 
-    fn change(&self, settings: &Settings) -> Result<Option<Change>, Exit> {
+    fn change(&self, settings: &MemberSettings) -> Result<Option<RestartCause>, Exit> {
         let wanted: BTreeMap<String, String> = Unit::query()?.environment()?.into_iter().collect();
         let differs = |name: &str| wanted.get(name) != self.environment.get(name).filter(|value| !value.is_empty());
         // A member with a quorum learns of new and moved boards from the cluster.
         let mut names = settings.variables().map(|(name, _)| name).filter(|name| !name.starts_with(PEER_URLS));
         let changes = [
-            (differs(OWN_URL), Change::OwnAddress),
-            (self.key != folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?, Change::Key),
-            (names.any(differs), Change::Settings),
-            (self.is_binary_outdated, Change::Binary),
+            (differs(OWN_URL), RestartCause::OwnAddress),
+            (self.key != folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?, RestartCause::Key),
+            (names.any(differs), RestartCause::MemberSettings),
+            (self.is_binary_outdated, RestartCause::Binary),
         ];
         Ok(changes.into_iter().find_map(|(is_found, change)| is_found.then_some(change)))
     }
@@ -88,14 +88,14 @@ impl StartedWith {
     }
 }
 
-impl Change {
+impl RestartCause {
     fn describe(self) -> &'static str {
         match self {
-            Change::OwnAddress => "its new address",
-            Change::Key => "its new key",
-            Change::Settings => "its new settings",
-            Change::Binary => "the new binary",
-            Change::PeerAddresses => "the new addresses of its peers",
+            RestartCause::OwnAddress => "its new address",
+            RestartCause::Key => "its new key",
+            RestartCause::MemberSettings => "its new settings",
+            RestartCause::Binary => "the new binary",
+            RestartCause::PeerAddresses => "the new addresses of its peers",
         }
     }
 }

@@ -31,16 +31,16 @@ const LEFTOVER_VARIABLES: &[&str] = &[
 ];
 
 /// The settings of one board's service.
-pub struct Settings {
+pub struct MemberSettings {
     /// The variables that override `/etc/default/bramble`.
     fixed: Vec<(String, String)>,
     /// The variables that `/etc/default/bramble` overrides.
     defaults: Vec<(&'static str, &'static str)>,
 }
 
-impl Settings {
+impl MemberSettings {
     /// The settings of `board`. They never found a cluster: a board that has lost its store must not serve an empty one.
-    pub fn new(roster: &Roster, board: &Board) -> Settings {
+    pub fn new(roster: &Roster, board: &Board) -> MemberSettings {
         let members = roster.join(",", &|board| format!("{}={}", board.name, board.url(PEER_PORT)));
         let general = [
             ("ETCD_NAME", board.name.clone()),
@@ -64,12 +64,12 @@ impl Settings {
                 (format!("{prefix}_CLIENT_CERT_AUTH"), "true".into()),
             ]);
         }
-        Settings { fixed, defaults: vec![METRICS, LOCAL_ADDRESS, REQUEST_LIMIT] }
+        MemberSettings { fixed, defaults: vec![METRICS, LOCAL_ADDRESS, REQUEST_LIMIT] }
     }
 
     /// Leaves out the settings for which the operator has made another choice. Fails if the service has settings that would
     /// defeat these, or that these would defeat.
-    pub fn adapt_to(mut self, unit: &Unit) -> Result<Settings, Exit> {
+    pub fn adapt_to(mut self, unit: &Unit) -> Result<MemberSettings, Exit> {
         let environment = unit.environment()?;
         let is_ours = |name: &str, value: &str| self.variables().any(|ours| ours == (name, value));
         let own_names: Vec<&str> =

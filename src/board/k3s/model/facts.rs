@@ -4,8 +4,8 @@ use super::config::ENDPOINT;
 use super::datastore::{self, Datastore};
 use super::elections;
 use super::installation::{Activity, Installation, Role};
-use super::journal::{Command, Journal};
-use super::record::Record;
+use super::journal::{Direction, Journal};
+use super::record::K3sRecord;
 use super::token::{Fit, Tokens};
 use crate::backup::Attachments;
 use crate::board::machine::service::Service;
@@ -47,7 +47,7 @@ pub struct StoreFacts {
 /// The inputs of the decisions.
 #[derive(Clone, Debug)]
 #[allow(clippy::struct_excessive_bools)] // independent facts
-pub struct Facts {
+pub struct K3sFacts {
     pub role: Role,
     pub datastore: Datastore,
     /// Why Bramble's drop-in cannot select the datastore, as a clause.
@@ -55,7 +55,7 @@ pub struct Facts {
     pub tokens: Tokens,
     pub store: StoreFacts,
     /// The command that was interrupted, or still runs.
-    pub unfinished: Option<Command>,
+    pub unfinished: Option<Direction>,
     pub is_serving: bool,
     /// Whether only programs on this board can connect to the service.
     pub is_local: bool,
@@ -134,9 +134,9 @@ impl StoreFacts {
     }
 }
 
-impl Facts {
+impl K3sFacts {
     /// Combines the facts about `k3s`, the `service` and its `store`.
-    pub fn gather(k3s: &Installation, service: &Service, store: StoreFacts, journal: Option<&Journal>) -> Facts {
+    pub fn gather(k3s: &Installation, service: &Service, store: StoreFacts, journal: Option<&Journal>) -> K3sFacts {
         let Installation { settings, drop_in, .. } = k3s;
         let carried = carried_files(service);
         let listeners = &service.config.listen_client_urls;
@@ -146,7 +146,7 @@ impl Facts {
             && !(value("datastore-keyfile").starts_with(LOOPBACK_TLS_DIR) && service.tuning.has_its_keys());
         let datastore = k3s.datastore(service);
         let is_shared = store.kind == StoreKind::Shared || matches!(datastore, Datastore::Etcd(_));
-        Facts {
+        K3sFacts {
             role: k3s.role.clone(),
             datastore,
             obstacle: datastore::obstacle(settings, &drop_in.origin(), is_shared),
@@ -157,7 +157,7 @@ impl Facts {
                 && listeners.iter().all(|url| !matches!(url.addr, ListenAddr::Tcp(address) if !address.ip().is_loopback())),
             is_open: listeners.iter().any(|url| !url.tls),
             is_tuned: service.tuning.is_present(),
-            has_record: Record::find(&carried).is_some(),
+            has_record: K3sRecord::find(&carried).is_some(),
             has_server_settings: drop_in.has_server_settings(),
             has_lost_drop_in: !drop_in.texts.unit.is_empty() && !drop_in.has_server_settings(),
             is_misconnected: listeners.iter().all(|url| url.tls != uses_tls) || uses_tls && lacks_certificate,
@@ -170,9 +170,9 @@ impl Facts {
     }
 
     /// The facts as far as the running service tells them.
-    pub fn ask(k3s: &Installation, service: &Service) -> Facts {
+    pub fn ask(k3s: &Installation, service: &Service) -> K3sFacts {
         let journal = Journal::read().ok().flatten();
-        Facts::gather(k3s, service, StoreFacts::ask(service, k3s, journal.as_ref()), journal.as_ref())
+        K3sFacts::gather(k3s, service, StoreFacts::ask(service, k3s, journal.as_ref()), journal.as_ref())
     }
 
     /// Whether `k3s.service` exists, and runs a server.
@@ -241,10 +241,10 @@ fn count(service: &Service, prefix: &str) -> Result<i64, String> {
 }
 
 #[cfg(test)]
-impl Facts {
+impl K3sFacts {
     /// A board whose service runs with the package's settings.
-    pub fn sample(role: Role, datastore: Datastore, store: StoreFacts) -> Facts {
-        Facts {
+    pub fn sample(role: Role, datastore: Datastore, store: StoreFacts) -> K3sFacts {
+        K3sFacts {
             has_server_settings: datastore == Datastore::Bramble,
             is_local: store.kind != StoreKind::Shared,
             role,

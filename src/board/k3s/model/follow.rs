@@ -8,7 +8,7 @@ use std::path::Path;
 use super::config::{ENDPOINT, Origin};
 use super::datastore::Datastore;
 use super::drop_in::UNIT_FILE;
-use super::facts::{Facts, ask_for_bootstrap};
+use super::facts::{K3sFacts, ask_for_bootstrap};
 use super::handover::is_held;
 use super::installation::{Activity, Installation, Role, names_a_board};
 use super::token::Fit;
@@ -23,7 +23,7 @@ const RESTART_MARKER: &str = "/run/bramble-k3s-restart";
 
 /// Where k3s gets the settings.
 #[derive(Debug, PartialEq, Eq)]
-enum Choice {
+enum Channel {
     Config,
     /// Only a server reads them there.
     Variables,
@@ -41,10 +41,10 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
     let datastore = Datastore::detect(settings, &|urls| is_generated || urls.split(',').any(|url| names_a_board(url, boards)));
     let has_other_plans = origin.is_some() || ["cluster-init", "server"].iter().any(|name| settings.get(name).is_some());
     let (texts, path) = match choose(role, &datastore, uses_variables, has_other_plans) {
-        Choice::Config => (drop_in.with_folder()?, &*drop_in.path),
-        Choice::Variables => (drop_in.with_folder_variables()?, Path::new(UNIT_FILE)),
-        Choice::Nowhere if origin.is_none() && belongs_to_store(installation) => (drop_in.with_folder()?, &*drop_in.path),
-        Choice::Nowhere => {
+        Channel::Config => (drop_in.with_folder()?, &*drop_in.path),
+        Channel::Variables => (drop_in.with_folder_variables()?, Path::new(UNIT_FILE)),
+        Channel::Nowhere if origin.is_none() && belongs_to_store(installation) => (drop_in.with_folder()?, &*drop_in.path),
+        Channel::Nowhere => {
             report::print_findings();
             return Ok(());
         }
@@ -81,7 +81,7 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
 pub fn follow_loopback_tls() -> Result<(), Exit> {
     let service = Service::inspect()?;
     let k3s = Installation::read()?;
-    let facts = Facts::ask(&k3s, &service);
+    let facts = K3sFacts::ask(&k3s, &service);
     let is_shut_out = service.has_loopback_tls() && facts.datastore == Datastore::Bramble && facts.is_misconnected;
     if is_shut_out
         && matches!(facts.role, Role::Server(_) | Role::Absent)
@@ -96,7 +96,7 @@ pub fn follow_loopback_tls() -> Result<(), Exit> {
 /// Whether an installed server has no data of its own, and has the token of the store's cluster.
 fn belongs_to_store(k3s: &Installation) -> bool {
     Service::inspect().is_ok_and(|service| {
-        let facts = Facts::ask(k3s, &service);
+        let facts = K3sFacts::ask(k3s, &service);
         let is_idle = facts.is_installed() && !facts.is_running() && facts.obstacle.is_none();
         is_idle
             && matches!(facts.datastore, Datastore::None | Datastore::Missing)
@@ -106,14 +106,14 @@ fn belongs_to_store(k3s: &Installation) -> bool {
 }
 
 /// `has_other_plans` says that the settings would lead a new server to a datastore of the owner's choice.
-fn choose(role: &Role, datastore: &Datastore, uses_variables: bool, has_other_plans: bool) -> Choice {
+fn choose(role: &Role, datastore: &Datastore, uses_variables: bool, has_other_plans: bool) -> Channel {
     match (role, datastore) {
         // The board may be installed again as a server.
-        (Role::Agent, _) => Choice::Variables,
-        (_, Datastore::Bramble) if uses_variables => Choice::Variables,
-        (_, Datastore::Bramble) => Choice::Config,
-        (Role::Absent, Datastore::None) if !has_other_plans => Choice::Variables,
-        _ => Choice::Nowhere,
+        (Role::Agent, _) => Channel::Variables,
+        (_, Datastore::Bramble) if uses_variables => Channel::Variables,
+        (_, Datastore::Bramble) => Channel::Config,
+        (Role::Absent, Datastore::None) if !has_other_plans => Channel::Variables,
+        _ => Channel::Nowhere,
     }
 }
 
@@ -125,14 +125,14 @@ mod tests {
     fn only_a_k3s_that_uses_bramble_or_has_no_datastore_yet_is_changed() {
         let server = || Role::Server(Activity::Running);
         for (role, datastore, uses_variables, has_other_plans, expected) in [
-            (server(), Datastore::Bramble, false, true, Choice::Config),
-            (server(), Datastore::Bramble, true, true, Choice::Variables),
-            (server(), Datastore::Sqlite("s".into()), false, false, Choice::Nowhere),
-            (server(), Datastore::External("https".into()), false, true, Choice::Nowhere),
-            (Role::Agent, Datastore::Bramble, false, true, Choice::Variables),
-            (Role::Absent, Datastore::None, false, false, Choice::Variables),
-            (Role::Absent, Datastore::None, false, true, Choice::Nowhere),
-            (Role::Kubeadm, Datastore::None, false, false, Choice::Nowhere),
+            (server(), Datastore::Bramble, false, true, Channel::Config),
+            (server(), Datastore::Bramble, true, true, Channel::Variables),
+            (server(), Datastore::Sqlite("s".into()), false, false, Channel::Nowhere),
+            (server(), Datastore::External("https".into()), false, true, Channel::Nowhere),
+            (Role::Agent, Datastore::Bramble, false, true, Channel::Variables),
+            (Role::Absent, Datastore::None, false, false, Channel::Variables),
+            (Role::Absent, Datastore::None, false, true, Channel::Nowhere),
+            (Role::Kubeadm, Datastore::None, false, false, Channel::Nowhere),
         ] {
             assert_eq!(choose(&role, &datastore, uses_variables, has_other_plans), expected, "{role:?}, {datastore:?}");
         }

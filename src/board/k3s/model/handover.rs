@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::journal::Command;
+use super::journal::Direction;
 use crate::board::machine::folder;
 use crate::board::machine::service::k3s;
 use crate::pending_file::parent;
@@ -68,7 +68,7 @@ pub struct LogEnd {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
     version: u32,
-    pub command: Command,
+    pub command: Direction,
     /// All boards, as `NAME=ADDRESS`.
     pub boards: Vec<String>,
     pub stage: Stage,
@@ -85,8 +85,8 @@ pub struct Handover {
 
 impl Handover {
     /// The record of a board that has not been changed yet.
-    pub fn new(command: Command, boards: Vec<String>) -> Handover {
-        let has_served = command == Command::Leave;
+    pub fn new(command: Direction, boards: Vec<String>) -> Handover {
+        let has_served = command == Direction::Leave;
         let stage = if has_served { Stage::Bramble } else { Stage::Etcd };
         Handover {
             version: FORMAT_VERSION,

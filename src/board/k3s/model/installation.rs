@@ -12,7 +12,7 @@ use super::drop_in::{self, DropIn};
 use super::token::{Token, Tokens};
 use crate::backup::Attachment;
 use crate::board::cluster::pki::roster::{Board, CLIENT_PORT};
-use crate::board::machine::service::{Service, State, Unit, k3s};
+use crate::board::machine::service::{Service, Unit, UnitState, k3s};
 use crate::config::Url;
 use crate::pending_file::parent;
 use crate::terminal::Exit;
@@ -155,13 +155,13 @@ pub fn has_open(process: &Path, file: &Path) -> bool {
 
 fn activity(unit: &Unit) -> Activity {
     match unit.state {
-        State::Running => Activity::Running,
-        State::Restarting | State::Failed => Activity::Failing,
-        State::Starting if !matches!(unit.property("NRestarts"), "" | "0") || age(unit) > Some(MAX_START_TIME) => {
+        UnitState::Running => Activity::Running,
+        UnitState::Restarting | UnitState::Failed => Activity::Failing,
+        UnitState::Starting if !matches!(unit.property("NRestarts"), "" | "0") || age(unit) > Some(MAX_START_TIME) => {
             Activity::Failing
         }
-        State::Stopped if matches!(unit.property("Job"), "" | "0") => Activity::Stopped,
-        State::Stopped | State::Starting | State::Stopping => Activity::Starting,
+        UnitState::Stopped if matches!(unit.property("Job"), "" | "0") => Activity::Stopped,
+        UnitState::Stopped | UnitState::Starting | UnitState::Stopping => Activity::Starting,
     }
 }
 

@@ -14,17 +14,17 @@ const FORMAT_VERSION: u32 = 1;
 /// One of the two commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Command {
+pub enum Direction {
     Switch,
     Leave,
 }
 
-impl Command {
+impl Direction {
     /// The command line.
     pub const fn line(self) -> &'static str {
         match self {
-            Command::Switch => "sudo bramble k3s switch",
-            Command::Leave => "sudo bramble k3s leave",
+            Direction::Switch => "sudo bramble k3s switch",
+            Direction::Leave => "sudo bramble k3s leave",
         }
     }
 
@@ -47,7 +47,7 @@ pub struct Source {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
     version: u32,
-    pub command: Command,
+    pub command: Direction,
     /// Whether `bramble.service` is to run if k3s ends up on its own datastore.
     pub keeps_service: bool,
     /// The cluster id of the store that is only a copy while k3s uses its own datastore.
@@ -57,7 +57,7 @@ pub struct Journal {
 
 impl Journal {
     /// The record of a command that has changed nothing yet.
-    pub fn new(command: Command, keeps_service: bool) -> Journal {
+    pub fn new(command: Direction, keeps_service: bool) -> Journal {
         Journal { version: FORMAT_VERSION, command, keeps_service, copy: None, source: None }
     }
 
@@ -92,7 +92,7 @@ mod tests {
     fn format_1_is_read_and_written() {
         let text = r#"{"version":1,"command":"switch","keeps_service":true,"copy":7,"source":{"revision":9,"etcd_member":"/m"}}"#;
         let source = Some(Source { revision: 9, etcd_member: Some("/m".into()) });
-        let journal = Journal { copy: Some(7), source, ..Journal::new(Command::Switch, true) };
+        let journal = Journal { copy: Some(7), source, ..Journal::new(Direction::Switch, true) };
         assert_eq!(serde_json::to_string(&journal).unwrap(), text);
         assert_eq!(Journal::parse(text), Ok(journal));
         assert!(Journal::parse(&text.replace(":1,", ":2,")).is_err() && Journal::parse("").is_err());

@@ -26,7 +26,7 @@ const SECRET: [&str; 2] = ["agent-token", "vpn-auth"];
 
 /// The record. One from a backup is untrusted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct K3sRecord {
     version: u32,
     /// As `v1.34.1+k3s1`.
     k3s_version: Option<String>,
@@ -39,16 +39,16 @@ pub struct Record {
     pub tuning: Tuning,
 }
 
-impl Record {
+impl K3sRecord {
     /// Describes an installed server. It leaves out the datastore and the token, which a restore and a switch provide.
-    pub fn of(k3s: &Installation, service: &Service) -> Record {
+    pub fn of(k3s: &Installation, service: &Service) -> K3sRecord {
         let command = &k3s.settings.command;
         let is_provided = |flag: &str| {
             ["datastore-", "token=", "token-file=", "t="].iter().any(|start| flag.trim_start_matches('-').starts_with(start))
         };
         let own = drop_in::unit_variables().unwrap_or_default();
         let variables = k3s.settings.environment.iter().filter(|variable| is_passed_on(&variable.0) && !own.contains(variable));
-        Record {
+        K3sRecord {
             version: FORMAT_VERSION,
             k3s_version: k3s.settings.program().ok().and_then(version_of),
             flags: command.iter().filter(|word| word.starts_with('-') && !is_provided(word)).cloned().collect(),
@@ -61,14 +61,14 @@ impl Record {
     }
 
     /// The record among `files`, if there is one of this format.
-    pub fn find(files: &[Attachment]) -> Option<Record> {
+    pub fn find(files: &[Attachment]) -> Option<K3sRecord> {
         let file = files.iter().find(|file| file.path() == Path::new(PATH))?;
-        serde_json::from_slice(file.contents()).ok().filter(|record: &Record| record.version == FORMAT_VERSION)
+        serde_json::from_slice(file.contents()).ok().filter(|record: &K3sRecord| record.version == FORMAT_VERSION)
     }
 
     /// Splits the `settings` that other servers share into a record without secrets, and a configuration file with the rest. The keys
     /// of files stay in a file, because k3s tolerates unknown ones only there.
-    pub fn for_further_server(mut self, settings: &Settings) -> (Record, String) {
+    pub fn for_further_server(mut self, settings: &Settings) -> (K3sRecord, String) {
         let mut file = String::new();
         self.flags.clear();
         let mut names = settings.flag_names();
@@ -140,8 +140,8 @@ mod tests {
         r#""tuning":{"tls":true,"low_wear":false,"variables":{"ETCD_MAX_REQUEST_BYTES":"2101248"}}}"#
     );
 
-    fn parse(text: &str) -> Option<Record> {
-        Record::find(&[Attachment::new(Path::new(PATH), 0o600, text.into()).unwrap()])
+    fn parse(text: &str) -> Option<K3sRecord> {
+        K3sRecord::find(&[Attachment::new(Path::new(PATH), 0o600, text.into()).unwrap()])
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
         let variables = [("K3S_AGENT_TOKEN", "hush"), ("HTTP_PROXY", "http://me:hush@proxy")].map(|(a, b)| (a.into(), b.into()));
         let command = format!("/k3s server -c {} -i 10.0.0.1 --vpn-auth hush --tls-san x", main.path().display());
         let settings = Settings::of(&command, &variables).unwrap();
-        let (record, file) = Record { variables: variables.into(), ..parse(FORMAT_1).unwrap() }.for_further_server(&settings);
+        let (record, file) = K3sRecord { variables: variables.into(), ..parse(FORMAT_1).unwrap() }.for_further_server(&settings);
         assert_eq!(record.flags, ["--tls-san=x"]);
         assert_eq!(Vec::from_iter(record.variables.values()), ["http://USER:PASSWORD@proxy"]);
         assert_eq!(file, "agent-token: \"hush\"\ndisable: [\"a\", \"b\"]\nvpn-auth: \"hush\"\n");

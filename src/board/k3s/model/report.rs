@@ -7,10 +7,10 @@ use std::path::Path;
 
 use tempfile::NamedTempFile;
 
-use super::facts::{Facts, carried_files};
+use super::facts::{K3sFacts, carried_files};
 use super::handover::{Handover, UNFINISHED};
 use super::installation::{Installation, Role};
-use super::record::Record;
+use super::record::K3sRecord;
 use super::state::{self, CONTINUE, RESTART, SHOW_INSTALLER, SWITCH, State};
 use super::token::Fit;
 use crate::board::machine::service::Service;
@@ -22,7 +22,7 @@ use crate::terminal::Exit;
 pub struct Assessment {
     pub report: K3sReport,
     /// `None` if k3s's settings cannot be interpreted.
-    pub facts: Option<Facts>,
+    pub facts: Option<K3sFacts>,
     service: Service,
 }
 
@@ -33,7 +33,7 @@ impl Assessment {
             return Err(Exit::error("only root can read k3s's settings: run this with sudo"));
         }
         let service = Service::inspect()?;
-        let facts = Installation::read().map(|k3s| Facts::ask(&k3s, &service));
+        let facts = Installation::read().map(|k3s| K3sFacts::ask(&k3s, &service));
         let mut report = facts.as_ref().map_or_else(unreadable, state::assess);
         if let Ok(Some(record)) = Handover::read() {
             report.findings =
@@ -47,7 +47,7 @@ impl Assessment {
         let mut lines = vec![("k3s", self.report.summary.clone())];
         for K3sFinding { id, message, command } in &self.report.findings {
             lines.push((if *id == K3sTopic::Advice { "note" } else { "warning" }, message.clone()));
-            let record = Record::find(&carried_files(&self.service)).filter(|_| command.as_deref() == Some(SHOW_INSTALLER));
+            let record = K3sRecord::find(&carried_files(&self.service)).filter(|_| command.as_deref() == Some(SHOW_INSTALLER));
             let command = record.map(|record| record.installer_line()).or(command.clone());
             lines.extend(command.map(|command| ("", format!("run: {command}"))));
         }
@@ -126,7 +126,7 @@ pub fn print_problem() {
 }
 
 /// Tells the operator how Kubernetes gets to use a replaced store. `record` is the one that came with it.
-pub fn print_step_after_replacement(record: Option<&Record>) {
+pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
     let Ok(Assessment { facts: Some(facts), service, .. }) = Assessment::take() else { return print_findings() };
     publish();
     let has_k3s = facts.is_installed() || facts.fit() != Fit::NoCluster || facts.tokens.file.is_some();
@@ -149,10 +149,10 @@ pub fn print_step_after_replacement(record: Option<&Record>) {
 }
 
 /// Prints how to install k3s as `record` describes it, unless it is installed in that way.
-pub fn print_installer_step(record: Option<&Record>, service: &Service) {
+pub fn print_installer_step(record: Option<&K3sRecord>, service: &Service) {
     let installed =
-        Installation::read().ok().filter(|k3s| k3s.unit.is_some()).map(|k3s| Record::of(&k3s, service).installer_line());
-    match (record.map(Record::installer_line), installed) {
+        Installation::read().ok().filter(|k3s| k3s.unit.is_some()).map(|k3s| K3sRecord::of(&k3s, service).installer_line());
+    match (record.map(K3sRecord::installer_line), installed) {
         (Some(line), None) => println_escaped!("Then install k3s as it was: {line}"),
         (Some(line), Some(installed)) if line != installed => {
             println_escaped!("Warning: this cluster's k3s had another version or other flags. To install that one: {line}");

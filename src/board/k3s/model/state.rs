@@ -1,17 +1,17 @@
 //! The table from the facts about k3s to its state, and from that to the owner's next step. It performs no I/O.
 
 use super::datastore::Datastore;
-use super::facts::{Facts, StoreKind};
+use super::facts::{K3sFacts, StoreKind};
 use super::installation::{Activity, Role};
-use super::journal::Command;
+use super::journal::Direction;
 use super::token::Fit;
 use crate::server::{K3sFinding, K3sReport, K3sTopic};
 
 /// The commands that a finding can name.
-pub const SWITCH: &str = Command::Switch.line();
+pub const SWITCH: &str = Direction::Switch.line();
 pub const CONTINUE: &str = "sudo bramble k3s switch --continue";
 pub const FRESH: &str = "sudo bramble k3s switch --fresh";
-pub const LEAVE: &str = Command::Leave.line();
+pub const LEAVE: &str = Direction::Leave.line();
 pub const RESTORE: &str = "sudo bramble restore";
 pub const RESTART: &str = "sudo systemctl restart k3s";
 /// It prints the installer's line, which may hold secrets.
@@ -43,7 +43,7 @@ pub enum State {
 
 impl State {
     /// Decides the state.
-    pub fn of(facts: &Facts) -> State {
+    pub fn of(facts: &K3sFacts) -> State {
         let is_founding = facts.is_serving && facts.role == Role::Server(Activity::Starting);
         let has_started = facts.tokens.has_cas && facts.tokens.file.is_some() && !is_founding;
         // Once k3s has been pointed at the copy, that may have writes which the original lacks.
@@ -86,7 +86,7 @@ impl State {
 }
 
 /// The state, and what the owner should do about it.
-pub fn assess(facts: &Facts) -> K3sReport {
+pub fn assess(facts: &K3sFacts) -> K3sReport {
     let state = State::of(facts);
     // In any other state, more has happened since the interruption, and repeating the command is not the cure.
     let can_resume = matches!(state, State::New | State::Switched) || state == State::NotSwitched && facts.is_installed();
@@ -117,7 +117,7 @@ pub fn token_obstacle(fit: Fit) -> Option<&'static str> {
     }
 }
 
-fn summary(state: State, facts: &Facts) -> String {
+fn summary(state: State, facts: &K3sFacts) -> String {
     match (&facts.role, state) {
         (Role::OtherUnit(name), _) => format!("runs as {name}, which Bramble does not check"),
         (Role::Agent, _) => "is an agent".into(),
@@ -133,11 +133,11 @@ fn summary(state: State, facts: &Facts) -> String {
 }
 
 /// Whether this board's k3s is the store's only client, or has been. Otherwise a board needs no k3s.
-fn is_expected(facts: &Facts) -> bool {
+fn is_expected(facts: &K3sFacts) -> bool {
     facts.is_local && facts.has_record && facts.fit() != Fit::NoCluster
 }
 
-fn next_step(state: State, facts: &Facts) -> Option<K3sFinding> {
+fn next_step(state: State, facts: &K3sFacts) -> Option<K3sFinding> {
     let name = facts.datastore.name();
     Some(match state {
         State::Agent if facts.has_server_settings => {
@@ -190,7 +190,7 @@ fn next_step(state: State, facts: &Facts) -> Option<K3sFinding> {
     })
 }
 
-fn second_server(facts: &Facts) -> Option<K3sFinding> {
+fn second_server(facts: &K3sFacts) -> Option<K3sFinding> {
     let count = facts.store.api_servers;
     let cause = if count > 1 { format!("{count} API servers use") } else { "other servers can reach".into() };
     let problem = format!("k3s holds no leader elections, but {cause} this store, so controllers may work against each other");
@@ -201,7 +201,7 @@ fn second_server(facts: &Facts) -> Option<K3sFinding> {
     (facts.owner_stops_elections && count > 1).then(|| finding(K3sTopic::Elections, message, RESTART))
 }
 
-fn activity(facts: &Facts) -> Option<K3sFinding> {
+fn activity(facts: &K3sFacts) -> Option<K3sFinding> {
     match facts.role {
         Role::Absent if is_expected(facts) => Some(not_installed()),
         Role::Server(Activity::Stopped) => Some(finding(K3sTopic::Advice, "k3s is stopped.", RESTART)),
@@ -213,7 +213,7 @@ fn activity(facts: &Facts) -> Option<K3sFinding> {
     }
 }
 
-fn single_endpoint(facts: &Facts) -> Option<K3sFinding> {
+fn single_endpoint(facts: &K3sFacts) -> Option<K3sFinding> {
     let message = "k3s knows only one member, and fails while that one is out of service: list all members in datastore-endpoint, and \
                    restart k3s.";
     facts.lacks_second_endpoint.then(|| finding(K3sTopic::Advice, message, RESTART))
@@ -223,7 +223,7 @@ fn not_installed() -> K3sFinding {
     finding(K3sTopic::Datastore, "This store holds a cluster, but k3s is not installed: install it as it was.", SHOW_INSTALLER)
 }
 
-fn improvement(facts: &Facts) -> Option<K3sFinding> {
+fn improvement(facts: &K3sFacts) -> Option<K3sFinding> {
     let message = match (facts.is_open, facts.is_tuned) {
         _ if !facts.is_sole_server() || facts.obstacle.is_some() => return None,
         (true, true) => "Every user of this board, and every pod on its network, can read Kubernetes's Secrets: close the store.",

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::protocol::{GREETING, RESPONSE, Request, Step};
+use super::protocol::{AgentRequest, GREETING, RESPONSE, Step};
 use super::{enter, inspect, invitation, leave};
 use crate::board::cluster::pki::roster::Roster;
 use crate::board::k3s::model::handover::{Handover, Stage};
-use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::journal::Direction;
 use crate::board::k3s::model::report;
 use crate::board::remote::ssh::folder_files;
 use crate::error::Fault;
@@ -77,15 +77,15 @@ fn serve() -> Result<(), Exit> {
         let request = serde_json::from_str(&line).map_err(|_| Exit::error("`k3s step serve` is for `k3s switch --ssh`"))?;
         let _lock = lock()?;
         match request {
-            Request::Inspect { boards, this } => respond(inspect::named(&boards, this)),
-            Request::Invite => respond(invitation::issue()),
-            Request::Accept(invitation) => respond(invitation::accept(invitation)),
-            Request::Claim if !has_claimed => {
+            AgentRequest::Inspect { boards, this } => respond(inspect::named(&boards, this)),
+            AgentRequest::Invite => respond(invitation::issue()),
+            AgentRequest::Accept(invitation) => respond(invitation::accept(invitation)),
+            AgentRequest::Claim if !has_claimed => {
                 has_claimed = true;
                 respond(claim().and_then(|()| inspect::record()));
             }
-            Request::Claim => respond(check_claim().and_then(|()| inspect::record())),
-            Request::Take { step, wait_secs } => {
+            AgentRequest::Claim => respond(check_claim().and_then(|()| inspect::record())),
+            AgentRequest::Take { step, wait_secs } => {
                 respond(check_claim().and_then(|()| take(&step, Duration::from_secs(wait_secs))))
             }
         }
@@ -127,8 +127,8 @@ fn take(step: &Step, timeout: Duration) -> Result<Handover, Exit> {
         )));
     }
     match step {
-        Step::Pause | Step::Revert => record.command = Command::Leave,
-        Step::Resume | Step::Start => record.command = Command::Switch,
+        Step::Pause | Step::Revert => record.command = Direction::Leave,
+        Step::Resume | Step::Start => record.command = Direction::Switch,
         _ => {}
     }
     let outcome = match step {

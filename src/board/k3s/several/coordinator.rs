@@ -5,14 +5,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::plan::{self, Round, SERVERS};
-use super::protocol::{Report, Request, Step, argument};
+use super::protocol::{AgentRequest, Report, Step, argument};
 use super::session::{Failure, Session};
 use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::facts::Survey;
 use crate::board::cluster::coordinator::workspace::{Options, Workspace};
 use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::k3s::model::handover::{Handover, Stage};
-use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::journal::Direction;
 use crate::board::machine::folder::INSTALLED;
 use crate::board::remote::ssh::folder_files;
 use crate::terminal::{Consent, Exit};
@@ -35,12 +35,12 @@ struct Setback {
 }
 
 /// Runs `goal` on `boards`. `leave` takes those of the CA's directory or of this board by default.
-pub fn run(goal: Command, mut boards: Vec<Board>, options: &Options, timeout: Duration) -> Result<(), Exit> {
-    if boards.is_empty() && goal == Command::Leave {
+pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: Duration) -> Result<(), Exit> {
+    if boards.is_empty() && goal == Direction::Leave {
         let known = Roster::read(&options.dir).or_else(|_| Roster::read(Path::new(INSTALLED)));
         boards = known.map_err(|_| Exit::bad_args("name the boards, or set --out to the directory of their CA"))?.0.boards;
     }
-    if goal == Command::Switch && !SERVERS.contains(&boards.len()) {
+    if goal == Direction::Switch && !SERVERS.contains(&boards.len()) {
         return Err(Exit::bad_args("name two to five servers. `sudo bramble k3s switch` on one of them prints the line"));
     }
     let mut roster = Roster::default();
@@ -72,12 +72,14 @@ pub fn run(goal: Command, mut boards: Vec<Board>, options: &Options, timeout: Du
 
 impl<'a> Coordinator<'a> {
     /// Connects to one board at a time, because ssh and sudo may prompt.
-    fn inspect(boards: &[Board], goal: Command, options: &'a Options, timeout: Duration) -> Result<Coordinator<'a>, Exit> {
+    fn inspect(boards: &[Board], goal: Direction, options: &'a Options, timeout: Duration) -> Result<Coordinator<'a>, Exit> {
         let mut coordinator =
             Coordinator { options, timeout, sessions: Vec::new(), reports: Vec::new(), started: Instant::now() };
         for (this, board) in boards.iter().enumerate() {
             let mut session = Session::open(&options.ssh, board)?;
-            coordinator.reports.push(session.call(&Request::Inspect { boards: boards.iter().map(argument).collect(), this })?);
+            coordinator
+                .reports
+                .push(session.call(&AgentRequest::Inspect { boards: boards.iter().map(argument).collect(), this })?);
             coordinator.sessions.push(session);
         }
         plan::check(&Vec::from_iter(boards.iter().map(|board| board.name.as_str())), &coordinator.reports, goal)
@@ -86,19 +88,19 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Prints the plan, and returns its risks.
-    fn describe(&self, goal: Command) -> Vec<String> {
+    fn describe(&self, goal: Direction) -> Vec<String> {
         let is_new = self.reports.iter().all(|report| matches!(report.record.stage, Stage::Etcd | Stage::Bramble));
         match goal {
             _ if plan::is_returning(&self.reports) => println_lossy!("Plan: complete the interrupted return to etcd."),
             _ if !is_new => println_lossy!("Plan: take the servers from the interrupted command's state to {}.", datastore(goal)),
-            Command::Switch => {
+            Direction::Switch => {
                 println_lossy!(
                     "Plan: stop k3s on every server, convert and compare etcd's data, form a Bramble cluster with mutual TLS,"
                 );
                 println_lossy!("start k3s on it, and take a backup. etcd's data is kept, and agents need no change.");
                 println_escaped!("- The cluster's CA goes to {}.", self.options.dir.display());
             }
-            Command::Leave => {
+            Direction::Leave => {
                 println_lossy!(
                     "Plan: stop k3s and Bramble on every board, restore the data with `k3s server --cluster-reset`, and let the"
                 );
@@ -133,7 +135,7 @@ impl<'a> Coordinator<'a> {
     /// Shuts any other coordinator out. The plan holds only if no board has changed since the question.
     fn claim(&mut self) -> Result<(), Exit> {
         for (session, report) in self.sessions.iter_mut().zip(&self.reports) {
-            if session.call::<Handover>(&Request::Claim)? != report.record {
+            if session.call::<Handover>(&AgentRequest::Claim)? != report.record {
                 return Err(Exit::error(format!("another command has changed {} meanwhile. Run this again", session.name)));
             }
         }
@@ -142,9 +144,9 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Takes the boards to `goal` or, after a failure, back.
-    fn reach(&mut self, goal: Command, boards: &[String]) -> Result<(), Exit> {
-        let reached = if plan::is_returning(&self.reports) { Command::Leave } else { goal };
-        let stuck = |cause: &str, command: Command| {
+    fn reach(&mut self, goal: Direction, boards: &[String]) -> Result<(), Exit> {
+        let reached = if plan::is_returning(&self.reports) { Direction::Leave } else { goal };
+        let stuck = |cause: &str, command: Direction| {
             Exit::error(format!("{cause}. No write is lost. Remove the cause, and run: {}", command.line_for(boards)))
         };
         let cause = match self.advance(reached) {
@@ -156,7 +158,7 @@ impl<'a> Coordinator<'a> {
             Err(Setback { cause, can_turn: false }) => return Err(stuck(&cause, reached)),
             Err(Setback { cause, .. }) => cause,
         };
-        let back = if goal == Command::Switch { Command::Leave } else { Command::Switch };
+        let back = if goal == Direction::Switch { Direction::Leave } else { Direction::Switch };
         println_escaped!("Returning to {}, because {cause}.", datastore(back));
         Err(match self.advance(back) {
             Ok(()) => Exit::error(format!("{cause}. k3s runs on {} again, which has every write", datastore(back))),
@@ -164,7 +166,7 @@ impl<'a> Coordinator<'a> {
         })
     }
 
-    fn advance(&mut self, goal: Command) -> Result<(), Setback> {
+    fn advance(&mut self, goal: Direction) -> Result<(), Setback> {
         while let Some(round) = plan::next(&self.reports, goal).map_err(|cause| Setback { cause, can_turn: true })? {
             self.take(&round)?;
         }
@@ -180,7 +182,7 @@ impl<'a> Coordinator<'a> {
         let steps: Vec<Step> =
             boards.iter().map(step_of).collect::<Result<_, _>>().map_err(|cause| Setback { cause, can_turn: true })?;
         for (at, step) in boards.iter().zip(steps) {
-            self.sessions[*at].send(&Request::Take { step, wait_secs: self.timeout.as_secs() });
+            self.sessions[*at].send(&AgentRequest::Take { step, wait_secs: self.timeout.as_secs() });
         }
         let mut causes = Vec::new();
         let mut can_turn = *step != Step::Finish;
@@ -191,7 +193,7 @@ impl<'a> Coordinator<'a> {
             if let Err(failure) = &record {
                 causes.push(session.describe(failure));
                 // A step that fails may have changed the stage.
-                session.send(&Request::Claim);
+                session.send(&AgentRequest::Claim);
                 record = session.receive(true);
             }
             match record {
@@ -207,9 +209,9 @@ impl<'a> Coordinator<'a> {
     }
 }
 
-fn datastore(goal: Command) -> &'static str {
+fn datastore(goal: Direction) -> &'static str {
     match goal {
-        Command::Switch => "Bramble",
-        Command::Leave => "its embedded etcd",
+        Direction::Switch => "Bramble",
+        Direction::Leave => "its embedded etcd",
     }
 }

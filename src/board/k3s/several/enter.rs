@@ -17,7 +17,7 @@ use crate::board::k3s::model::facts::{self, API_SERVERS};
 use crate::board::k3s::model::handover::{self, DIR, Handover, LogEnd, Stage};
 use crate::board::k3s::model::installation::{Installation, Role};
 use crate::board::k3s::single::enter::back_up;
-use crate::board::k3s::single::facts::{Board, EMBEDDED_ETCD_URL};
+use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::release::discard_conversion;
 use crate::board::k3s::single::rollback::rename;
 use crate::board::k3s::single::{etcd_duties, sqlite};
@@ -91,9 +91,9 @@ pub fn hold(record: &mut Handover) -> Result<(), Exit> {
     if record.converted.take().is_some() {
         clear_store(&Service::open("k3s")?)?;
     }
-    let board = Board::inspect()?;
-    let (dir, proposal) = propose(&board)?;
-    let service = &board.service;
+    let node = Node::inspect()?;
+    let (dir, proposal) = propose(&node)?;
+    let service = &node.service;
     clear_store(service)?;
     handover::hold()?;
     let member = DataDir::at(&dir).member;
@@ -164,7 +164,7 @@ pub fn install(record: &mut Handover, founds: bool) -> Result<(), Exit> {
     if founds && !Service::inspect()?.config.dirs().member.exists() {
         return Err(Exit::error("the converted store is missing"));
     }
-    let options = install::Options { new_cluster: founds, no_wait: false, remove: Vec::new(), yes: !founds, dry_run: false };
+    let options = install::InstallArgs { new_cluster: founds, no_wait: false, remove: Vec::new(), yes: !founds, dry_run: false };
     install::install(&staged_folder(), &options)?;
     record.enter(Stage::Installed)
 }

@@ -1,7 +1,7 @@
 //! After `cluster init` and `cluster add`, prepares the boards without k3s to become further servers.
 
 use super::invitation::Invitation;
-use super::protocol::Request;
+use super::protocol::AgentRequest;
 use super::session::Session;
 use crate::board::cluster::coordinator::Surveyed;
 use crate::board::remote::ssh::Ssh;
@@ -12,13 +12,13 @@ pub fn invite(boards: &Surveyed, names: &[&str], ssh: &Ssh) {
     let guests = Vec::from_iter(boards.others.iter().filter(|board| names.contains(&board.name.as_str())));
     let Some(server) = boards.k3s_servers.first().filter(|_| !guests.is_empty()) else { return };
     let warn = |exit: Exit| println_escaped!("Warning: cannot pass k3s's token on: {}.", exit.text);
-    let invitation: Invitation = match Session::open(ssh, server).and_then(|mut session| session.call(&Request::Invite)) {
+    let invitation: Invitation = match Session::open(ssh, server).and_then(|mut session| session.call(&AgentRequest::Invite)) {
         Ok(invitation) => invitation,
         Err(exit) => return warn(exit),
     };
     let mut ready = Vec::new();
     for board in guests {
-        match Session::open(ssh, board).and_then(|mut session| session.call(&Request::Accept(invitation.clone()))) {
+        match Session::open(ssh, board).and_then(|mut session| session.call(&AgentRequest::Accept(invitation.clone()))) {
             Ok(true) => ready.push(board.name.as_str()),
             Ok(false) => {}
             Err(exit) => warn(exit),

@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use super::protocol::{Membership, Report, Server, argument};
 use crate::board::cluster::member::install::check_is_this_board;
-use crate::board::cluster::pki::roster;
+use crate::board::cluster::pki::roster::Board;
 use crate::board::k3s::model::config::{ENDPOINT, Origin, Settings};
 use crate::board::k3s::model::datastore::Datastore;
 use crate::board::k3s::model::facts::API_SERVERS;
 use crate::board::k3s::model::handover::{Handover, Stage};
 use crate::board::k3s::model::installation::{Installation, Role};
-use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::journal::Direction;
 use crate::board::k3s::model::token::Fit;
 use crate::board::k3s::single::Wishes;
-use crate::board::k3s::single::facts::{Board, EMBEDDED_ETCD_URL};
+use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::plan::{self, Own, Switch, board_of};
 use crate::board::k3s::single::proposal::Proposal;
 use crate::board::machine::service::Service;
@@ -43,20 +43,19 @@ pub fn record() -> Result<Handover, Exit> {
         return Ok(record);
     }
     Ok(match Service::inspect()?.boards {
-        Some((roster, _)) => Handover::new(Command::Leave, roster.boards.iter().map(argument).collect()),
-        None => Handover::new(Command::Switch, Vec::new()),
+        Some((roster, _)) => Handover::new(Direction::Leave, roster.boards.iter().map(argument).collect()),
+        None => Handover::new(Direction::Switch, Vec::new()),
     })
 }
 
 /// Like [`report`], for boards as the command line names them.
 pub fn named(boards: &[String], this: usize) -> Result<Report, Exit> {
-    let boards: Vec<roster::Board> =
-        boards.iter().map(|text| roster::Board::parse(text)).collect::<Result<_, _>>().map_err(Exit::error)?;
+    let boards: Vec<Board> = boards.iter().map(|text| Board::parse(text)).collect::<Result<_, _>>().map_err(Exit::error)?;
     report(&boards, boards.get(this).ok_or_else(|| Exit::error("the request names no board"))?)
 }
 
 /// Inspects the board `this`, which is one of `boards`.
-pub fn report(boards: &[roster::Board], this: &roster::Board) -> Result<Report, Exit> {
+pub fn report(boards: &[Board], this: &Board) -> Result<Report, Exit> {
     check_is_this_board(this)?;
     for board in boards {
         resolve(&authority(board, "0")).map_err(|why| Exit::error(format!("{why}. Give the boards as NAME=ADDRESS")))?;
@@ -73,8 +72,8 @@ pub fn report(boards: &[roster::Board], this: &roster::Board) -> Result<Report, 
         ));
     }
     let checked = match report.record.stage {
-        Stage::Etcd => Board::inspect().and_then(|board| check_switch(&board, &mut report)),
-        Stage::Bramble => Board::inspect().and_then(|board| check_leave(&board, &mut report)),
+        Stage::Etcd => Node::inspect().and_then(|node| check_switch(&node, &mut report)),
+        Stage::Bramble => Node::inspect().and_then(|node| check_leave(&node, &mut report)),
         _ => Ok(()),
     };
     // The coordinator says that for all boards.
@@ -82,12 +81,12 @@ pub fn report(boards: &[roster::Board], this: &roster::Board) -> Result<Report, 
     Ok(report)
 }
 
-fn describe_server(k3s: &Installation, boards: &[roster::Board], this: &roster::Board) -> Result<Server, Exit> {
+fn describe_server(k3s: &Installation, boards: &[Board], this: &Board) -> Result<Server, Exit> {
     let settings = &k3s.settings;
     let addresses = |authority: &str| resolve(authority).unwrap_or_default().into_iter().map(|address| address.ip());
     let url = fixed_server(settings).and_then(|url| Url::parse(url.trim_end_matches('/')).ok());
     let named = Vec::from_iter(url.iter().flat_map(|url| addresses(&url.host)));
-    let is_named = |board: &roster::Board| addresses(&authority(board, "0")).any(|address| named.contains(&address));
+    let is_named = |board: &Board| addresses(&authority(board, "0")).any(|address| named.contains(&address));
     let value = |name| Vec::from_iter(settings.list(name, None).iter().map(|setting| setting.value.as_str())).join(",");
     let critical = CRITICAL.split(' ').map(|name| match name {
         "disable" => (format!("{name}=servicelb"), value(name).contains("servicelb").to_string()),
@@ -98,8 +97,8 @@ fn describe_server(k3s: &Installation, boards: &[roster::Board], this: &roster::
         has_joined: settings.is_on("server"),
         follows: boards.iter().position(|board| board.name != this.name && is_named(board)),
         has_reached: match k3s.datastore(&Service::inspect()?) {
-            Datastore::Bramble => Some(Command::Switch),
-            Datastore::Etcd(_) => Some(Command::Leave),
+            Datastore::Bramble => Some(Direction::Switch),
+            Datastore::Etcd(_) => Some(Direction::Leave),
             _ => None,
         },
         critical: critical.collect(),
@@ -119,48 +118,48 @@ pub fn join_file(settings: &Settings) -> PathBuf {
     settings.drop_in_dir.join("bramble-join.yaml")
 }
 
-fn authority(board: &roster::Board, port: &str) -> String {
+fn authority(board: &Board, port: &str) -> String {
     let host = &board.addresses[0];
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// The directory of the embedded etcd, and the disk and settings of the store that succeeds it.
-pub fn propose(board: &Board) -> Result<(PathBuf, Proposal), Exit> {
-    let step = plan::switch(&board.facts, None, false)?;
-    let (Switch::Convert(Own::Etcd(dir)), None) = (&step, &board.journal) else {
+pub fn propose(node: &Node) -> Result<(PathBuf, Proposal), Exit> {
+    let step = plan::switch(&node.facts, None, false)?;
+    let (Switch::Convert(Own::Etcd(dir)), None) = (&step, &node.journal) else {
         return Err(Exit::error("k3s does not run on an embedded etcd: see `sudo bramble k3s status`"));
     };
-    Ok((dir.clone(), Proposal::for_store(board, &step, Wishes { tls: Some(false), low_wear: Some(false) }, false)?))
+    Ok((dir.clone(), Proposal::for_store(node, &step, Wishes { tls: Some(false), low_wear: Some(false) }, false)?))
 }
 
-fn check_switch(board: &Board, report: &mut Report) -> Result<(), Exit> {
-    let (_, proposal) = propose(board)?;
+fn check_switch(node: &Node, report: &mut Report) -> Result<(), Exit> {
+    let (_, proposal) = propose(node)?;
     report.details = proposal.details;
     report.risks.extend(proposal.risks);
-    report.membership = Some(ask_datastore(board, EMBEDDED_ETCD_URL, &board.etcd_tls(), board_of)?);
+    report.membership = Some(ask_datastore(node, EMBEDDED_ETCD_URL, &node.etcd_tls(), board_of)?);
     Ok(())
 }
 
-fn check_leave(board: &Board, report: &mut Report) -> Result<(), Exit> {
-    let Installation { settings, drop_in, .. } = &board.k3s;
+fn check_leave(node: &Node, report: &mut Report) -> Result<(), Exit> {
+    let Installation { settings, drop_in, .. } = &node.k3s;
     let has_other_endpoint =
         settings.get_without(ENDPOINT, &drop_in.origin()).is_some() && !drop_in.selects_by_variable(settings);
-    let obstacle = match &board.facts.role {
-        _ if board.store.is_none() => Some("Bramble's store is missing or damaged".into()),
+    let obstacle = match &node.facts.role {
+        _ if node.store.is_none() => Some("Bramble's store is missing or damaged".into()),
         Role::Absent | Role::Agent => None,
         Role::OtherUnit(_) | Role::Kubeadm => Some("the control plane does not run as k3s.service".into()),
-        Role::Server(_) if board.facts.datastore != Datastore::Bramble => Some("k3s does not use Bramble".into()),
+        Role::Server(_) if node.facts.datastore != Datastore::Bramble => Some("k3s does not use Bramble".into()),
         Role::Server(_) if has_other_endpoint => Some(format!("k3s's own settings have {ENDPOINT} too: remove it")),
-        Role::Server(_) => board.facts.obstacle.clone(),
+        Role::Server(_) => node.facts.obstacle.clone(),
     };
     obstacle.map_or(Ok(()), |obstacle| Err(Exit::error(obstacle)))?;
     report.membership =
-        Some(ask_datastore(board, &board.service.local_target().url, &board.service.tls, |member| member.name.clone())?);
+        Some(ask_datastore(node, &node.service.local_target().url, &node.service.tls, |member| member.name.clone())?);
     Ok(())
 }
 
 /// Asks this board's member, which needs no quorum. Also checks that a k3s server here could take its data to another store.
-fn ask_datastore(board: &Board, url: &str, tls: &Tls, name: fn(&Member) -> String) -> Result<Membership, Exit> {
+fn ask_datastore(node: &Node, url: &str, tls: &Tls, name: fn(&Member) -> String) -> Result<Membership, Exit> {
     let silent = |why: String| Exit::error(format!("the datastore does not respond ({why}): start it first"));
     let mut client = probe::connect(url, tls).map_err(silent)?;
     let status = client.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe).map_err(silent)?;
@@ -177,10 +176,10 @@ fn ask_datastore(board: &Board, url: &str, tls: &Tls, name: fn(&Member) -> Strin
         };
         client.call_blocking(&request, REQUEST_TIMEOUT).map(|found| found.kvs).map_err(describe).map_err(silent)
     };
-    let settings = &board.k3s.settings;
-    if board.facts.is_installed() {
+    let settings = &node.k3s.settings;
+    if node.facts.is_installed() {
         settings.program().map_err(Exit::error)?;
-        if !keys(BOOTSTRAP)?.iter().any(|row| board.facts.tokens.fit(str::from_utf8(&row.key).ok(), true) == Fit::Fits) {
+        if !keys(BOOTSTRAP)?.iter().any(|row| node.facts.tokens.fit(str::from_utf8(&row.key).ok(), true) == Fit::Fits) {
             return Err(Exit::error("k3s's token does not fit the cluster, as after a rotation: correct it, and restart k3s"));
         }
         check_space(&settings.server_dir().join("db"), status.db_size_in_use.unsigned_abs())?;
@@ -190,7 +189,7 @@ fn ask_datastore(board: &Board, url: &str, tls: &Tls, name: fn(&Member) -> Strin
         cluster_id: header.cluster_id,
         own_id: header.member_id,
         members: listed.members.iter().map(|member| (member.id, name(member))).collect(),
-        keys: board.facts.is_installed().then(|| checksum_of_keys(settings)),
+        keys: node.facts.is_installed().then(|| checksum_of_keys(settings)),
         api_servers: keys(API_SERVERS)?.len(),
     })
 }

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::backup::Attachment;
-use crate::board::k3s::model::facts::Facts;
+use crate::board::k3s::model::facts::K3sFacts;
 use crate::board::k3s::model::installation::{Installation, Role};
-use crate::board::k3s::model::record::Record;
+use crate::board::k3s::model::record::K3sRecord;
 use crate::board::k3s::model::state::State;
 use crate::board::k3s::model::token::{Fit, Token};
 use crate::board::machine::folder;
@@ -28,11 +28,11 @@ pub struct Invitation {
 pub fn issue() -> Result<Invitation, Exit> {
     let service = Service::inspect()?;
     let k3s = Installation::read()?;
-    let facts = Facts::ask(&k3s, &service);
+    let facts = K3sFacts::ask(&k3s, &service);
     if !facts.is_installed() || State::of(&facts) != State::Switched || facts.fit() != Fit::Fits {
         return Err(Exit::error("k3s does not run on Bramble"));
     }
-    let (record, settings) = Record::of(&k3s, &service).for_further_server(&k3s.settings);
+    let (record, settings) = K3sRecord::of(&k3s, &service).for_further_server(&k3s.settings);
     Ok(Invitation { token: folder::read(&k3s.token_path())?, settings, installer_line: record.installer_line() })
 }
 

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 
 use super::protocol::{Report, Step};
 use crate::board::k3s::model::handover::Stage;
-use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::journal::Direction;
 
 /// The number of servers that a switch takes.
 pub const SERVERS: RangeInclusive<usize> = 2..=5;
@@ -22,7 +22,7 @@ const IF_LOST: &str =
 pub type Round = (Step, Vec<usize>);
 
 /// Checks that the boards, which have these `names`, are exactly one cluster, and can go to `goal`. The error is a clause.
-pub fn check(names: &[&str], reports: &[Report], goal: Command) -> Result<(), String> {
+pub fn check(names: &[&str], reports: &[Report], goal: Direction) -> Result<(), String> {
     let boards = Boards(reports);
     let named = BTreeSet::from_iter(names.iter().copied());
     for (name, Report { record, .. }) in names.iter().zip(reports) {
@@ -48,7 +48,7 @@ pub fn check(names: &[&str], reports: &[Report], goal: Command) -> Result<(), St
                 .into(),
         );
     }
-    let start = if goal == Command::Switch { Stage::Etcd } else { Stage::Bramble };
+    let start = if goal == Direction::Switch { Stage::Etcd } else { Stage::Bramble };
     if let Some((at, obstacle)) = boards.at(&[start]).into_iter().find_map(|at| Some((at, reports[at].obstacle.as_ref()?))) {
         return if is_returning(reports) { Ok(()) } else { Err(format!("on {}, {obstacle}", names[at])) };
     }
@@ -57,10 +57,10 @@ pub fn check(names: &[&str], reports: &[Report], goal: Command) -> Result<(), St
 }
 
 /// Boards without a record must use the datastore of their stage, and must be able to join each other before they leave Bramble.
-fn check_servers(names: &[&str], reports: &[Report], goal: Command) -> Result<(), String> {
+fn check_servers(names: &[&str], reports: &[Report], goal: Direction) -> Result<(), String> {
     let servers = Vec::from_iter(names.iter().zip(reports).filter_map(|(name, report)| Some((name, report.server.as_ref()?))));
-    let end = if goal == Command::Switch { Stage::Bramble } else { Stage::Etcd };
-    let is_leaving = goal == Command::Leave && Boards(reports).all(&[Stage::Bramble]);
+    let end = if goal == Direction::Switch { Stage::Bramble } else { Stage::Etcd };
+    let is_leaving = goal == Direction::Leave && Boards(reports).all(&[Stage::Bramble]);
     for (name, server) in &servers {
         if Boards(reports).all(&[end]) && server.has_reached != Some(goal) {
             return Err(format!(
@@ -108,9 +108,9 @@ pub fn is_returning(reports: &[Report]) -> bool {
 }
 
 /// The next round towards `goal`, or `None` at the end. A return to etcd that [`is_returning`] is completed, whatever the goal.
-pub fn next(reports: &[Report], goal: Command) -> Result<Option<Round>, String> {
+pub fn next(reports: &[Report], goal: Direction) -> Result<Option<Round>, String> {
     let boards = Boards(reports);
-    if goal == Command::Leave || is_returning(reports) { boards.towards_etcd() } else { boards.towards_bramble() }
+    if goal == Direction::Leave || is_returning(reports) { boards.towards_etcd() } else { boards.towards_bramble() }
 }
 
 #[derive(Clone, Copy)]

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::invitation::Invitation;
 use crate::board::cluster::pki::roster::Board;
 use crate::board::k3s::model::handover::{Handover, Stage};
-use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::journal::Direction;
 
 /// The board's first line. Both ends must be of the same release.
 pub const GREETING: &str = concat!("bramble-ready ", env!("CARGO_PKG_VERSION"));
@@ -87,7 +87,7 @@ impl Step {
 
 /// A message to a board. The response is a `Result` with a message as its error.
 #[derive(Serialize, Deserialize)]
-pub enum Request {
+pub enum AgentRequest {
     /// Returns a [`Report`], and changes nothing. `this` is the board's place among `boards`.
     Inspect {
         boards: Vec<String>,
@@ -130,7 +130,7 @@ pub struct Server {
     /// The board that this setting names, if Bramble's file cannot override it.
     pub follows: Option<usize>,
     /// The command whose goal is its present datastore.
-    pub has_reached: Option<Command>,
+    pub has_reached: Option<Direction>,
     /// The name and the value of each setting that must match when it joins an etcd.
     pub critical: Vec<(String, String)>,
 }

@@ -5,7 +5,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use serde::de::DeserializeOwned;
 
-use super::protocol::{GREETING, RESPONSE, Request};
+use super::protocol::{AgentRequest, GREETING, RESPONSE};
 use crate::board::cluster::member::install::check_is_this_board;
 use crate::board::cluster::pki::roster::Board;
 use crate::board::remote::ssh::Ssh;
@@ -75,7 +75,7 @@ impl Session {
     }
 
     /// Sends a request. A failure shows in [`Session::receive`].
-    pub fn send(&mut self, request: &Request) {
+    pub fn send(&mut self, request: &AgentRequest) {
         self.write_line(&crate::json::to_string(request));
     }
 
@@ -102,7 +102,7 @@ impl Session {
     }
 
     /// Sends a request, and waits for its result.
-    pub fn call<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, Exit> {
+    pub fn call<T: DeserializeOwned>(&mut self, request: &AgentRequest) -> Result<T, Exit> {
         self.send(request);
         self.receive(false).map_err(|failure| Exit::error(self.describe(&failure)))
     }

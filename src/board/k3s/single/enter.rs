@@ -4,19 +4,19 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use super::facts::Board;
+use super::facts::Node;
 use super::inherit::Wishes;
 use super::plan::{self, Choice, Own, Switch};
 use super::proposal::{self, Proposal};
-use super::{Request, etcd_duties, release, rollback, sqlite};
+use super::{SwitchArgs, etcd_duties, release, rollback, sqlite};
 use crate::backup::{Destination, Identities, new_cluster};
 use crate::board::backup::{DEFAULT_DIR, back_up_now, installed_destination, move_backups_aside};
 use crate::board::disk::relocate_without_store;
 use crate::board::k3s::model::datastore::{self, Datastore};
 use crate::board::k3s::model::facts::{self, StoreKind, carried_files};
 use crate::board::k3s::model::installation::{EXTRACTED_DIRS, Installation};
-use crate::board::k3s::model::journal::{Command, Journal, Source};
-use crate::board::k3s::model::record::Record;
+use crate::board::k3s::model::journal::{Direction, Journal, Source};
+use crate::board::k3s::model::record::K3sRecord;
 use crate::board::k3s::model::{elections, report};
 use crate::board::machine::folder;
 use crate::board::machine::service::{Service, k3s};
@@ -29,43 +29,43 @@ use crate::terminal::progress::with_steps;
 use crate::terminal::{Exit, choose, confirm};
 
 /// Runs the command.
-pub fn run(board: &mut Board, request: &Request) -> Result<(), Exit> {
+pub fn run(node: &mut Node, request: &SwitchArgs) -> Result<(), Exit> {
     let asks = request.consent.can_ask();
-    let step = match plan::switch(&board.facts, request.choice, asks)? {
-        Switch::Ask => plan::switch(&board.facts, Some(ask(board)?), asks)?,
+    let step = match plan::switch(&node.facts, request.choice, asks)? {
+        Switch::Ask => plan::switch(&node.facts, Some(ask(node)?), asks)?,
         step => step,
     };
-    let proposal = Proposal::make(board, step, request.wishes, asks)?;
+    let proposal = Proposal::make(node, step, request.wishes, asks)?;
     let is_wanted = asks || request.wishes != Wishes::default();
-    if has_work(board, &proposal, is_wanted)? {
-        proposal.report(board);
+    if has_work(node, &proposal, is_wanted)? {
+        proposal.report(node);
         if !request.consent.is_given_to(&proposal.risks)? {
             return Ok(());
         }
         confirm("Go ahead?", !asks || !proposal.risks.is_empty())?;
-        carry_out(board, &proposal, request.timeout)?;
+        carry_out(node, &proposal, request.timeout)?;
     } else {
         println_lossy!("k3s is already set to use Bramble.");
-        if is_wanted && !request.consent.dry_run && board.facts.runs_on_store() && needs_tombstone(board) {
-            sqlite::retire(&board.k3s.sqlite_path())?;
+        if is_wanted && !request.consent.dry_run && node.facts.runs_on_store() && needs_tombstone(node) {
+            sqlite::retire(&node.k3s.sqlite_path())?;
         }
-        if request.choice == Some(Choice::Fresh) && board.facts.is_installed() {
+        if request.choice == Some(Choice::Fresh) && node.facts.is_installed() {
             println_lossy!("To start afresh, uninstall k3s first.");
         }
     }
-    if let Some(offer) = proposal::remaining_offer(board, request.wishes) {
+    if let Some(offer) = proposal::remaining_offer(node, request.wishes) {
         println_lossy!("{offer}");
     }
     Ok(())
 }
 
-fn ask(board: &Board) -> Result<Choice, Exit> {
-    let Summary { keys, revision, .. } = board.store.clone().unwrap_or_default();
+fn ask(node: &Node) -> Result<Choice, Exit> {
+    let Summary { keys, revision, .. } = node.store.clone().unwrap_or_default();
     println_lossy!(
         "Bramble's store holds a cluster that k3s does not use: {keys} keys at revision {revision}. No data is deleted."
     );
     println_lossy!("a) Continue that cluster (--continue)");
-    match &board.facts.datastore {
+    match &node.facts.datastore {
         own if own.is_own() => println_lossy!("b) Move it aside, and keep the cluster that k3s has in {} (--fresh)", own.name()),
         _ => println_lossy!("b) Move it aside, and start with an empty cluster (--fresh)"),
     }
@@ -74,38 +74,38 @@ fn ask(board: &Board) -> Result<Choice, Exit> {
 
 /// A script's plain rerun restarts a working k3s only to turn its elections on. `is_wanted` says that the owner is there, or has
 /// named a setting.
-fn has_work(board: &Board, proposal: &Proposal, is_wanted: bool) -> Result<bool, Exit> {
-    let facts = &board.facts;
+fn has_work(node: &Node, proposal: &Proposal, is_wanted: bool) -> Result<bool, Exit> {
+    let facts = &node.facts;
     let is_unsafe = facts.stops_elections && !facts.is_sole_server();
-    let is_broken = board.journal.is_some() || !facts.is_serving || !board.service.tuning.has_its_keys();
-    let is_outdated = proposal.changes_service(board) || board.texts_for_bramble()? != board.k3s.drop_in.texts;
+    let is_broken = node.journal.is_some() || !facts.is_serving || !node.service.tuning.has_its_keys();
+    let is_outdated = proposal.changes_service(node) || node.texts_for_bramble()? != node.k3s.drop_in.texts;
     Ok(proposal.step != Switch::Adjust || is_unsafe || is_broken || is_wanted && is_outdated)
 }
 
-fn carry_out(board: &mut Board, proposal: &Proposal, timeout: Duration) -> Result<(), Exit> {
-    let mut journal = board.journal.clone().unwrap_or(Journal::new(Command::Switch, board.facts.is_serving));
-    journal.command = Command::Switch;
+fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<(), Exit> {
+    let mut journal = node.journal.clone().unwrap_or(Journal::new(Direction::Switch, node.facts.is_serving));
+    journal.command = Direction::Switch;
     if !matches!(proposal.step, Switch::Adjust | Switch::Convert(_)) {
         // The datastore that an interrupted run has converted is no way back any more.
         journal.source = None;
         journal.copy = None;
     }
-    let has_worked = proposal.step == Switch::Adjust && board.facts.is_running() && board.journal.is_none();
-    let previous = board.service.tuning.clone();
+    let has_worked = proposal.step == Switch::Adjust && node.facts.is_running() && node.journal.is_none();
+    let previous = node.service.tuning.clone();
     // A k3s that starts replaces this record.
     let record =
-        Record::find(&carried_files(&board.service)).filter(|_| matches!(proposal.step, Switch::Select | Switch::Continue(_)));
-    let record = record.filter(|_| board.facts.store.bootstrap_key.is_some());
+        K3sRecord::find(&carried_files(&node.service)).filter(|_| matches!(proposal.step, Switch::Select | Switch::Continue(_)));
+    let record = record.filter(|_| node.facts.store.bootstrap_key.is_some());
     journal.save()?;
-    let started = match prepare(board, proposal, &mut journal).and_then(|()| commit(board, proposal, &journal)) {
-        Err(failure) if !has_worked => return Err(release::recover(board, journal, failure)),
-        changed => changed.and_then(|()| start(board, record.as_ref(), timeout)),
+    let started = match prepare(node, proposal, &mut journal).and_then(|()| commit(node, proposal, &journal)) {
+        Err(failure) if !has_worked => return Err(release::recover(node, journal, failure)),
+        changed => changed.and_then(|()| start(node, record.as_ref(), timeout)),
     };
-    let Err(Exit { text, .. }) = started else { return finish(board, journal) };
+    let Err(Exit { text, .. }) = started else { return finish(node, journal) };
     let outcome = if has_worked {
-        rollback::restore_settings(board, journal, &previous)
+        rollback::restore_settings(node, journal, &previous)
     } else {
-        rollback::roll_back(board, journal, timeout)
+        rollback::roll_back(node, journal, timeout)
     };
     Err(Exit::error(format!(
         "{text}. {}",
@@ -114,38 +114,38 @@ fn carry_out(board: &mut Board, proposal: &Proposal, timeout: Duration) -> Resul
 }
 
 /// Stops k3s, and gives the service its settings and its store.
-fn prepare(board: &mut Board, proposal: &Proposal, journal: &mut Journal) -> Result<(), Exit> {
-    release::stop_k3s(board)?;
-    board.check_k3s_is_unchanged()?;
-    if !proposal.changes_service(board) {
+fn prepare(node: &mut Node, proposal: &Proposal, journal: &mut Journal) -> Result<(), Exit> {
+    release::stop_k3s(node)?;
+    node.check_k3s_is_unchanged()?;
+    if !proposal.changes_service(node) {
         return Ok(());
     }
-    board.service.stop()?;
+    node.service.stop()?;
     if matches!(proposal.step, Switch::Convert(_) | Switch::Fresh(_)) {
-        clear_store(board, &proposal.step, journal)?;
+        clear_store(node, &proposal.step, journal)?;
     }
     if let Some(place) = &proposal.place {
-        relocate_without_store(place, &board.service)?;
+        relocate_without_store(place, &node.service)?;
     }
-    proposal.tuning.clone().without_busy_listener().write(&board.service)?;
-    board.service.reread()?;
-    proposal.step.source().map_or(Ok(()), |own| fill_store(board, own, proposal.history, journal))
+    proposal.tuning.clone().without_busy_listener().write(&node.service)?;
+    node.service.reread()?;
+    proposal.step.source().map_or(Ok(()), |own| fill_store(node, own, proposal.history, journal))
 }
 
 /// Moves the stopped service's store aside.
-fn clear_store(board: &Board, step: &Switch, journal: &Journal) -> Result<(), Exit> {
-    let config = &board.service.config;
-    board.service.link_data_dir()?;
+fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<(), Exit> {
+    let config = &node.service.config;
+    node.service.link_data_dir()?;
     // Clients could write until the stop.
-    let kind = StoreKind::of(&board.service, &Store::inspect(config)?, Some(journal));
+    let kind = StoreKind::of(&node.service, &Store::inspect(config)?, Some(journal));
     if matches!(step, Switch::Fresh(_)) {
-        move_backups_aside(&board.service);
+        move_backups_aside(&node.service);
     } else {
         plan::check_replaceable(kind)?;
     }
     if *step == Switch::Fresh(None) {
         for name in EXTRACTED_DIRS.iter().chain(&["token"]) {
-            keep_aside(&board.k3s.settings.server_dir().join(name))?;
+            keep_aside(&node.k3s.settings.server_dir().join(name))?;
         }
     }
     store::move_aside(
@@ -163,8 +163,8 @@ fn clear_store(board: &Board, step: &Switch, journal: &Journal) -> Result<(), Ex
 }
 
 /// Gives the stopped service a verified conversion of `own`, and records that in `journal`.
-fn fill_store(board: &Board, own: &Own, history: History, journal: &mut Journal) -> Result<(), Exit> {
-    let config = board.service.restore_config();
+fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -> Result<(), Exit> {
+    let config = node.service.restore_config();
     let (from, cluster_id, etcd_member) = match own {
         Own::Sqlite(path) => (path, new_cluster(&config)?.0.cluster_id, None),
         Own::Etcd(dir) => {
@@ -187,15 +187,15 @@ fn fill_store(board: &Board, own: &Own, history: History, journal: &mut Journal)
 }
 
 /// Makes the stopped k3s select Bramble.
-fn commit(board: &Board, proposal: &Proposal, journal: &Journal) -> Result<(), Exit> {
-    board.check_k3s_is_unchanged()?;
+fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<(), Exit> {
+    node.check_k3s_is_unchanged()?;
     // Once k3s has selected Bramble, a reboot must start it. Until then, an embedded etcd needs its ports.
-    if !matches!(board.facts.datastore, Datastore::Etcd(_)) {
-        board.service.enable()?;
+    if !matches!(node.facts.datastore, Datastore::Etcd(_)) {
+        node.service.enable()?;
     }
-    board.k3s.drop_in.write(&board.texts_for_bramble()?)?;
-    println_escaped!("Pointed k3s at Bramble, in {}.", board.k3s.drop_in.path.display());
-    if let Datastore::Etcd(dir) = &board.facts.datastore {
+    node.k3s.drop_in.write(&node.texts_for_bramble()?)?;
+    println_escaped!("Pointed k3s at Bramble, in {}.", node.k3s.drop_in.path.display());
+    if let Datastore::Etcd(dir) = &node.facts.datastore {
         let member = DataDir::at(dir).member;
         let recorded = journal.source.as_ref().and_then(|source| source.etcd_member.clone());
         let kept = recorded.unwrap_or_else(|| store::first_unused(&member, "old"));
@@ -203,15 +203,15 @@ fn commit(board: &Board, proposal: &Proposal, journal: &Journal) -> Result<(), E
         println_escaped!("Moved etcd's data to {}.", kept.display());
     }
     // Until here, k3s's own datastore has needed its token and CAs.
-    proposal.files.put_back(&board.service)
+    proposal.files.put_back(&node.service)
 }
 
 /// Starts both services, and waits until k3s writes. `record` describes the k3s that the store's cluster had.
-fn start(board: &Board, record: Option<&Record>, timeout: Duration) -> Result<(), Exit> {
-    let service = &board.service;
+fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(), Exit> {
+    let service = &node.service;
     service.enable()?;
     let revision = service.start_and_ask(&|| service.local_status())?.header.unwrap_or_default().revision;
-    match (board.facts.is_installed(), record) {
+    match (node.facts.is_installed(), record) {
         (false, None) => println_lossy!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
         (false, Some(record)) => {
             println_escaped!("k3s will use Bramble. Next, install it as it was: {}", record.installer_line())
@@ -223,7 +223,7 @@ fn start(board: &Board, record: Option<&Record>, timeout: Duration) -> Result<()
             "Warning: k3s gets only this member's endpoint. List all members in datastore-endpoint, so that it can fail over."
         );
     }
-    if !board.facts.is_installed() {
+    if !node.facts.is_installed() {
         return Ok(());
     }
     k3s::start()?;
@@ -236,27 +236,27 @@ fn start(board: &Board, record: Option<&Record>, timeout: Duration) -> Result<()
 }
 
 /// Before an installation, a playbook may still want to create k3s's directory itself.
-fn needs_tombstone(board: &Board) -> bool {
-    let database = board.k3s.sqlite_path();
-    (board.facts.is_installed() || database.exists()) && !datastore::is_tombstone(&database)
+fn needs_tombstone(node: &Node) -> bool {
+    let database = node.k3s.sqlite_path();
+    (node.facts.is_installed() || database.exists()) && !datastore::is_tombstone(&database)
 }
 
 /// Takes k3s's old database out of use, and takes a backup.
-fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
-    if needs_tombstone(board) {
-        sqlite::retire(&board.k3s.sqlite_path())?;
+fn finish(node: &Node, journal: Journal) -> Result<(), Exit> {
+    if needs_tombstone(node) {
+        sqlite::retire(&node.k3s.sqlite_path())?;
     }
-    if !board.facts.is_installed() {
+    if !node.facts.is_installed() {
         return journal.remove();
     }
     println_lossy!("k3s runs on Bramble.");
-    if board.facts.is_sole_server() {
+    if node.facts.is_sole_server() {
         for name in elections::remaining(&Installation::read()?.settings) {
             println_lossy!("Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there.");
         }
     }
     if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some()) {
-        etcd_duties::assume(&board.k3s.settings)?;
+        etcd_duties::assume(&node.k3s.settings)?;
     }
     let backed_up = back_up();
     journal.remove().and(backed_up)

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::plan::refused;
 use crate::board::k3s::model::datastore::Datastore;
 use crate::board::k3s::model::drop_in::Texts;
-use crate::board::k3s::model::facts::{Facts, StoreFacts};
+use crate::board::k3s::model::facts::{K3sFacts, StoreFacts};
 use crate::board::k3s::model::installation::Installation;
 use crate::board::k3s::model::journal::Journal;
 use crate::board::machine::service::Service;
@@ -22,26 +22,26 @@ use crate::terminal::Exit;
 pub const EMBEDDED_ETCD_URL: &str = "https://127.0.0.1:2379";
 
 /// The board as the command has found it. No second command can change it while this value exists.
-pub struct Board {
+pub struct Node {
     pub service: Service,
     pub k3s: Installation,
     pub journal: Option<Journal>,
-    pub facts: Facts,
+    pub facts: K3sFacts,
     /// Present if the store is intact.
     pub store: Option<Summary>,
 }
 
-impl Board {
+impl Node {
     /// Reads the settings of both services, and the store.
-    pub fn inspect() -> Result<Board, Exit> {
+    pub fn inspect() -> Result<Node, Exit> {
         let service = Service::open("k3s")?;
         service.check_uses_variables()?;
         service.check_disk_is_mounted()?;
         let store = Store::inspect(&service.config)?;
         let k3s = Installation::read()?;
         let journal = Journal::read()?;
-        let facts = Facts::gather(&k3s, &service, StoreFacts::of(&service, &store, journal.as_ref()), journal.as_ref());
-        Ok(Board { service, k3s, journal, facts, store: store.intact().cloned() })
+        let facts = K3sFacts::gather(&k3s, &service, StoreFacts::of(&service, &store, journal.as_ref()), journal.as_ref());
+        Ok(Node { service, k3s, journal, facts, store: store.intact().cloned() })
     }
 
     /// The datastore that k3s would select now.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::facts::Board;
+use super::facts::Node;
 use super::plan::{self, Leave};
 use super::{release, sqlite};
 use crate::board::k3s::model::facts::StoreKind;
-use crate::board::k3s::model::journal::{Command, Journal};
+use crate::board::k3s::model::journal::{Direction, Journal};
 use crate::board::k3s::model::report;
 use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::service::{Restart, k3s};
@@ -16,53 +16,49 @@ use crate::pending_file::parent;
 use crate::terminal::{Consent, Exit};
 
 /// Runs the command.
-pub fn run(board: &Board, consent: Consent, timeout: Duration) -> Result<(), Exit> {
-    match plan::leave(&board.facts)? {
+pub fn run(node: &Node, consent: Consent, timeout: Duration) -> Result<(), Exit> {
+    match plan::leave(&node.facts)? {
         Leave::Nothing => {
             println_lossy!("k3s already uses SQLite.");
             report::print_problem();
             Ok(())
         }
-        Leave::Export => export(board, consent, timeout),
-        Leave::Detach => detach(board, consent),
+        Leave::Export => export(node, consent, timeout),
+        Leave::Detach => detach(node, consent),
         Leave::Finish => {
             println_lossy!("k3s already has its own datastore. Only the end of an interrupted command remains.");
             if !consent.is_given_to(&[])? {
                 return Ok(());
             }
-            let journal = board.journal.clone().expect("a command was interrupted");
-            release::finish(board, journal)?;
-            await_k3s(board, timeout, &|| true)
+            let journal = node.journal.clone().expect("a command was interrupted");
+            release::finish(node, journal)?;
+            await_k3s(node, timeout, &|| true)
         }
     }
 }
 
-fn detach(board: &Board, consent: Consent) -> Result<(), Exit> {
-    let drop_in = &board.k3s.drop_in;
+fn detach(node: &Node, consent: Consent) -> Result<(), Exit> {
+    let drop_in = &node.k3s.drop_in;
     println_escaped!("No k3s server runs on this board. Plan: remove Bramble's settings from {}.", drop_in.path.display());
     if !consent.is_given_to(&[])? {
         return Ok(());
     }
     // A store that holds a cluster stays closed.
-    if board.facts.store.kind == StoreKind::Empty && board.service.tuning.is_present() {
-        Tuning::default().write(&board.service)?;
-        if board.facts.is_serving {
-            board.service.restart(Restart::Regardless)?;
+    if node.facts.store.kind == StoreKind::Empty && node.service.tuning.is_present() {
+        Tuning::default().write(&node.service)?;
+        if node.facts.is_serving {
+            node.service.restart(Restart::Regardless)?;
         }
     }
-    drop_in.write(&if board.service.boards.is_some() {
-        drop_in.with_folder_variables()?
-    } else {
-        drop_in.without_datastore()
-    })?;
-    if board.k3s.settings.main_file.exists() {
-        println_escaped!("An agent also exits on any server's settings in {}.", board.k3s.settings.main_file.display());
+    drop_in.write(&if node.service.boards.is_some() { drop_in.with_folder_variables()? } else { drop_in.without_datastore() })?;
+    if node.k3s.settings.main_file.exists() {
+        println_escaped!("An agent also exits on any server's settings in {}.", node.k3s.settings.main_file.display());
     }
-    board.journal.clone().map_or(Ok(()), Journal::remove)
+    node.journal.clone().map_or(Ok(()), Journal::remove)
 }
 
-fn export(board: &Board, consent: Consent, timeout: Duration) -> Result<(), Exit> {
-    let database = board.k3s.sqlite_path();
+fn export(node: &Node, consent: Consent, timeout: Duration) -> Result<(), Exit> {
+    let database = node.k3s.sqlite_path();
     if !sqlite::is_installed() {
         return Err(Exit::error(format!("the sqlite3 program is missing: {}. Nothing was changed", sqlite::INSTALL)));
     }
@@ -70,38 +66,38 @@ fn export(board: &Board, consent: Consent, timeout: Duration) -> Result<(), Exit
         "Plan: write Bramble's data to {}, start k3s on it, and turn bramble.service off. No data is deleted.",
         database.display()
     );
-    if !consent.is_given_to(&risks(board))? {
+    if !consent.is_given_to(&risks(node))? {
         return Ok(());
     }
-    let mut journal = Journal::new(Command::Leave, false);
+    let mut journal = Journal::new(Direction::Leave, false);
     journal.save()?;
     let mut commit = || {
-        release::stop_both(board)?;
-        release::export_to_sqlite(board)?;
-        journal.copy = board.store.as_ref().map(|store| store.cluster_id);
+        release::stop_both(node)?;
+        release::export_to_sqlite(node)?;
+        journal.copy = node.store.as_ref().map(|store| store.cluster_id);
         journal.save()?;
-        board.check_k3s_is_unchanged()?;
-        if !board.service.is_stopped()? {
+        node.check_k3s_is_unchanged()?;
+        if !node.service.is_stopped()? {
             return Err(Exit::error("bramble.service has been started meanwhile. Run this command again"));
         }
-        release::select_sqlite(board)
+        release::select_sqlite(node)
     };
     if let Err(failure) = commit() {
-        let failure = release::recover(board, journal.clone(), failure);
+        let failure = release::recover(node, journal.clone(), failure);
         // Without this record, a later loss of k3s's setting cannot make the store look like a copy.
         _ = journal.remove();
         return Err(failure);
     }
     let exported = sqlite::revision(&database);
-    release::finish(board, journal)?;
-    await_k3s(board, timeout, &|| sqlite::revision(&database) > exported)
+    release::finish(node, journal)?;
+    await_k3s(node, timeout, &|| sqlite::revision(&database) > exported)
 }
 
-fn risks(board: &Board) -> Vec<String> {
+fn risks(node: &Node) -> Vec<String> {
     let mut risks = vec!["Kubernetes's API is down meanwhile, and Bramble's backups end".to_owned()];
-    let database = board.k3s.sqlite_path();
+    let database = node.k3s.sqlite_path();
     // The database, and the temporary snapshot from which it is made, may share a disk.
-    let needed = 2 * board.service.local_status().map_or(0, |status| status.db_size_in_use.unsigned_abs());
+    let needed = 2 * node.service.local_status().map_or(0, |status| status.db_size_in_use.unsigned_abs());
     let free = parent(&database).ancestors().find_map(|dir| free_bytes(dir).ok()).unwrap_or(u64::MAX);
     if free < needed {
         risks.push(format!("this may need {} of disk space, and {} are free", format_bytes(needed), format_bytes(free)));
@@ -109,12 +105,12 @@ fn risks(board: &Board) -> Vec<String> {
     risks
 }
 
-fn await_k3s(board: &Board, timeout: Duration, has_written: &dyn Fn() -> bool) -> Result<(), Exit> {
-    if board.facts.is_installed() && !k3s::wait_until(timeout, has_written) {
+fn await_k3s(node: &Node, timeout: Duration, has_written: &dyn Fn() -> bool) -> Result<(), Exit> {
+    if node.facts.is_installed() && !k3s::wait_until(timeout, has_written) {
         return Err(Exit::error(format!(
             "k3s has its own datastore, but has not come up within {timeout:?}: see `sudo journalctl -u k3s`. To return to \
              Bramble, run `{}`",
-            Command::Switch.line()
+            Direction::Switch.line()
         )));
     }
     println_lossy!("k3s uses its own datastore, of which Bramble takes no backups.");

@@ -32,15 +32,15 @@ use std::time::Duration;
 
 use super::model::handover::Handover;
 use crate::terminal::{Consent, Exit};
-use facts::Board;
+use facts::Node;
 
-pub use crate::board::k3s::model::journal::Command;
+pub use crate::board::k3s::model::journal::Direction;
 pub use inherit::Wishes;
 pub use plan::Choice;
 
 /// The arguments of either command.
-pub struct Request {
-    pub command: Command,
+pub struct SwitchArgs {
+    pub command: Direction,
     pub consent: Consent,
     /// How long k3s may take to become ready and to write.
     pub timeout: Duration,
@@ -48,7 +48,7 @@ pub struct Request {
     pub wishes: Wishes,
 }
 
-impl Request {
+impl SwitchArgs {
     /// Runs the command.
     pub fn run(&self) -> Result<(), Exit> {
         if let Some(record) = Handover::read()? {
@@ -57,10 +57,10 @@ impl Request {
                 record.command_line()
             )));
         }
-        let mut board = Board::inspect()?;
+        let mut node = Node::inspect()?;
         let outcome = match self.command {
-            Command::Switch => enter::run(&mut board, self),
-            Command::Leave => leave::run(&board, self.consent, self.timeout),
+            Direction::Switch => enter::run(&mut node, self),
+            Direction::Leave => leave::run(&node, self.consent, self.timeout),
         };
         crate::board::k3s::model::report::publish();
         outcome

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::board::k3s::model::datastore::Datastore;
-use crate::board::k3s::model::facts::{Facts, StoreKind};
+use crate::board::k3s::model::facts::{K3sFacts, StoreKind};
 use crate::board::k3s::model::installation::Role;
-use crate::board::k3s::model::journal::Command;
+use crate::board::k3s::model::journal::Direction;
 use crate::board::k3s::model::state::{self, CONTINUE, FRESH, RESTORE, SWITCH, State};
 use crate::board::k3s::model::token::Fit;
 use crate::escape::shell_argument;
@@ -107,7 +107,7 @@ pub fn check_single_etcd(members: &[Member]) -> Result<(), Exit> {
         "k3s's embedded etcd has {} members, and nothing was changed. For k3s with several servers, install Bramble on each, and run \
          here or on a laptop: {}",
         members.len(),
-        Command::Switch.line_for(&boards)
+        Direction::Switch.line_for(&boards)
     )))
 }
 
@@ -119,7 +119,7 @@ pub fn board_of(member: &Member) -> String {
 }
 
 /// Decides the work of `switch`. A `choice` has no effect where there is nothing to choose, so a command can be repeated.
-pub fn switch(facts: &Facts, choice: Option<Choice>, can_ask: bool) -> Result<Switch, Exit> {
+pub fn switch(facts: &K3sFacts, choice: Option<Choice>, can_ask: bool) -> Result<Switch, Exit> {
     let state = State::of(facts);
     let own = Own::of(&facts.datastore);
     check_is_supported(facts, state)?;
@@ -159,7 +159,7 @@ pub fn switch(facts: &Facts, choice: Option<Choice>, can_ask: bool) -> Result<Sw
     check_step(facts, &step).map(|()| step)
 }
 
-fn check_is_supported(facts: &Facts, state: State) -> Result<(), Exit> {
+fn check_is_supported(facts: &K3sFacts, state: State) -> Result<(), Exit> {
     let is_known = facts.is_serving || facts.is_tuned || facts.unfinished.is_some();
     Err(match (&facts.role, &facts.datastore, &facts.obstacle) {
         (Role::Agent, ..) => refused("this board runs an agent, which has no datastore. Run the command on the server"),
@@ -176,7 +176,7 @@ fn check_is_supported(facts: &Facts, state: State) -> Result<(), Exit> {
     })
 }
 
-fn check_step(facts: &Facts, step: &Switch) -> Result<(), Exit> {
+fn check_step(facts: &K3sFacts, step: &Switch) -> Result<(), Exit> {
     match step {
         _ if step.source().is_some() && !facts.is_installed() => {
             Err(refused("k3s has data on this board, but there is no k3s.service"))
@@ -188,7 +188,7 @@ fn check_step(facts: &Facts, step: &Switch) -> Result<(), Exit> {
     }
 }
 
-fn check_can_discard(facts: &Facts) -> Result<(), Exit> {
+fn check_can_discard(facts: &K3sFacts) -> Result<(), Exit> {
     if facts.store.kind == StoreKind::Shared {
         Err(refused("this board is a member of a Bramble cluster, whose data one board cannot give up"))
     } else if facts.runs_on_store() || !facts.is_local && facts.store.api_servers > 0 {
@@ -209,7 +209,7 @@ pub fn check_replaceable(store: StoreKind) -> Result<(), Exit> {
 }
 
 /// Decides the work of `leave`.
-pub fn leave(facts: &Facts) -> Result<Leave, Exit> {
+pub fn leave(facts: &K3sFacts) -> Result<Leave, Exit> {
     match &facts.datastore {
         _ if facts.role == Role::Agent && facts.has_server_settings => return Ok(Leave::Detach),
         Datastore::Bramble if facts.role != Role::Agent => {}
@@ -267,12 +267,12 @@ mod tests {
 
     use crate::board::k3s::model::facts::StoreFacts;
     use crate::board::k3s::model::installation::Activity;
-    use crate::board::k3s::model::journal::Command;
+    use crate::board::k3s::model::journal::Direction;
     use crate::board::k3s::model::token::Token;
     use crate::server::bootstrap_key;
 
     /// Every combination of the facts that the decisions use.
-    fn all_facts() -> Vec<Facts> {
+    fn all_facts() -> Vec<K3sFacts> {
         use StoreKind::*;
         let own = [Datastore::Sqlite("s".into()), Datastore::Etcd("e".into())];
         let roles = [Role::Absent, Role::Agent, Role::Kubeadm, Role::Server(Activity::Running), Role::Server(Activity::Failing)];
@@ -285,10 +285,10 @@ mod tests {
                     let bit = |number: u8| bits >> number & 1 == 1;
                     let bootstrap_key = (bit(0) && !matches!(kind, Empty | Damaged)).then(|| bootstrap_key(b"right"));
                     let mut facts =
-                        Facts::sample(role.clone(), datastore.clone(), StoreFacts { kind, bootstrap_key, api_servers: 0 });
+                        K3sFacts::sample(role.clone(), datastore.clone(), StoreFacts { kind, bootstrap_key, api_servers: 0 });
                     facts.obstacle = bit(1).then(|| "an obstacle".to_owned());
                     facts.is_serving = bit(2);
-                    facts.unfinished = bit(3).then_some(Command::Switch);
+                    facts.unfinished = bit(3).then_some(Direction::Switch);
                     facts.tokens.file = Token::parse(if bit(4) { b"right" } else { b"wrong" });
                     facts.tokens.carried = Token::parse(b"right").filter(|_| bit(5));
                     facts.tokens.has_cas = bit(6);

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::facts::Board;
+use super::facts::Node;
 use super::inherit::{self, Offer, Wishes};
 use super::plan::{self, Own, Switch, refused};
 use super::sqlite;
@@ -46,66 +46,66 @@ pub struct Proposal {
 
 impl Proposal {
     /// `asks` says that the owner will see the plan, and can decline it.
-    pub fn make(board: &Board, step: Switch, wishes: Wishes, asks: bool) -> Result<Proposal, Exit> {
-        board.texts_for_bramble()?;
+    pub fn make(node: &Node, step: Switch, wishes: Wishes, asks: bool) -> Result<Proposal, Exit> {
+        node.texts_for_bramble()?;
         if let Some(Own::Etcd(dir)) = step.source() {
-            plan::check_single_etcd(&board.etcd_members(dir)?)?;
+            plan::check_single_etcd(&node.etcd_members(dir)?)?;
         }
-        let mut proposal = Proposal::for_store(board, &step, wishes, asks)?;
+        let mut proposal = Proposal::for_store(node, &step, wishes, asks)?;
         if matches!(step, Switch::Continue(_)) {
-            let bootstrap = board.store.as_ref().and_then(|store| store.bootstrap.as_ref());
+            let bootstrap = node.store.as_ref().and_then(|store| store.bootstrap.as_ref());
             proposal.files =
-                Files::for_k3s(&board.k3s, Incoming { carried: &carried_files(&board.service), bootstrap, is_same_node: true })?;
+                Files::for_k3s(&node.k3s, Incoming { carried: &carried_files(&node.service), bootstrap, is_same_node: true })?;
         }
-        if board.facts.store.kind != StoreKind::Shared {
-            proposal.describe_access(board);
+        if node.facts.store.kind != StoreKind::Shared {
+            proposal.describe_access(node);
         }
-        proposal.describe_elections(board);
-        proposal.add_risks(board);
+        proposal.describe_elections(node);
+        proposal.add_risks(node);
         Ok(proposal)
     }
 
     /// The part that concerns only the store: its disk, its settings and its size. A switch of several servers needs no more.
-    pub fn for_store(board: &Board, step: &Switch, wishes: Wishes, asks: bool) -> Result<Proposal, Exit> {
-        if board.service.config.dirs().staging().exists() && board.journal.is_none() && !matches!(step, Switch::Fresh(_)) {
+    pub fn for_store(node: &Node, step: &Switch, wishes: Wishes, asks: bool) -> Result<Proposal, Exit> {
+        if node.service.config.dirs().staging().exists() && node.journal.is_none() && !matches!(step, Switch::Fresh(_)) {
             return Err(refused("bramble.service awaits the end of a restore or a move"));
         }
         let mut proposal = Proposal {
             step: step.clone(),
-            tuning: board.service.tuning.clone(),
+            tuning: node.service.tuning.clone(),
             place: None,
             history: History::Keep,
             files: Files::default(),
             risks: Vec::new(),
             details: Vec::new(),
         };
-        proposal.choose_disk(board, asks)?;
-        proposal.choose_tuning(board, wishes, asks)?;
+        proposal.choose_disk(node, asks)?;
+        proposal.choose_tuning(node, wishes, asks)?;
         if let Some(own) = step.source() {
-            proposal.check_source(board, own)?;
+            proposal.check_source(node, own)?;
         }
         Ok(proposal)
     }
 
     /// Whether the service must stop.
-    pub fn changes_service(&self, board: &Board) -> bool {
+    pub fn changes_service(&self, node: &Node) -> bool {
         let replaces_store = matches!(self.step, Switch::Convert(_) | Switch::Fresh(_));
         // An interrupted run may have written settings that the running service has not read.
-        let is_resumed = board.journal.is_some() && board.facts.store.kind != StoreKind::Shared;
-        replaces_store || is_resumed || self.tuning != board.service.tuning || !self.tuning.has_its_keys()
+        let is_resumed = node.journal.is_some() && node.facts.store.kind != StoreKind::Shared;
+        replaces_store || is_resumed || self.tuning != node.service.tuning || !self.tuning.has_its_keys()
     }
 
     /// Prints the plan.
-    pub fn report(&self, board: &Board) {
-        let uses = |own: &Own| format!("k3s uses {}, in {}.", board.facts.datastore.name(), own.path().display());
+    pub fn report(&self, node: &Node) {
+        let uses = |own: &Own| format!("k3s uses {}, in {}.", node.facts.datastore.name(), own.path().display());
         let convert = "convert and compare k3s's data, start it on Bramble, and take a backup. The old data is kept.";
-        let drop_in = board.k3s.drop_in.path.display();
+        let drop_in = node.k3s.drop_in.path.display();
         let plan = match &self.step {
-            Switch::Adjust if board.journal.is_some() => {
+            Switch::Adjust if node.journal.is_some() => {
                 "k3s is already set to use Bramble. Only the end of an interrupted command remains.".into()
             }
             Switch::Adjust | Switch::Ask => "k3s is already set to use Bramble. Plan: restart it with these settings.".into(),
-            Switch::Select if board.facts.store.bootstrap_key.is_none() && board.facts.datastore == Datastore::None => {
+            Switch::Select if node.facts.store.bootstrap_key.is_none() && node.facts.datastore == Datastore::None => {
                 format!("k3s has no data yet. Plan: point it at Bramble, in {drop_in}.")
             }
             Switch::Select => format!("Plan: point k3s at the cluster in Bramble's store, in {drop_in}."),
@@ -123,14 +123,14 @@ impl Proposal {
         self.files.report();
     }
 
-    fn data_dir<'a>(&'a self, board: &'a Board) -> &'a Path {
-        self.place.as_ref().map_or(&board.service.config.data_dir, |place| &place.dir)
+    fn data_dir<'a>(&'a self, node: &'a Node) -> &'a Path {
+        self.place.as_ref().map_or(&node.service.config.data_dir, |place| &place.dir)
     }
 
     /// Keeps the data on k3s's disk, unless the owner has chosen one for the store.
-    fn choose_disk(&mut self, board: &Board, asks: bool) -> Result<(), Exit> {
-        let config = &board.service.config;
-        let data = existing_part(&self.step.source().map_or(board.k3s.sqlite_path(), |own| own.path().to_owned()));
+    fn choose_disk(&mut self, node: &Node, asks: bool) -> Result<(), Exit> {
+        let config = &node.service.config;
+        let data = existing_part(&self.step.source().map_or(node.k3s.sqlite_path(), |own| own.path().to_owned()));
         let store = existing_part(&config.data_dir);
         let mounts = Mounts::current()?;
         let is_apart = |one: &Path, other: &Path| {
@@ -145,7 +145,7 @@ impl Proposal {
             self.details.push(format!("The store stays in {}. To move it to k3s's disk: {command}", config.data_dir.display()));
             return Ok(());
         }
-        let is_within_k3s = mount.point.starts_with(existing_part(parent(&board.k3s.settings.server_dir())));
+        let is_within_k3s = mount.point.starts_with(existing_part(parent(&node.k3s.settings.server_dir())));
         match Place::resolve(&mount.point) {
             Ok(place) if DataDir::at(&place.found).member.exists() => {
                 return Err(refused(&format!("k3s's disk has a store of Bramble, which may be newer: run `{command}` first")));
@@ -171,50 +171,50 @@ impl Proposal {
         Ok(())
     }
 
-    fn choose_tuning(&mut self, board: &Board, mut wishes: Wishes, asks: bool) -> Result<(), Exit> {
-        let present = &board.service.tuning;
-        if board.service.boards.is_some() && wishes.tls.take() == Some(false) {
+    fn choose_tuning(&mut self, node: &Node, mut wishes: Wishes, asks: bool) -> Result<(), Exit> {
+        let present = &node.service.tuning;
+        if node.service.boards.is_some() && wishes.tls.take() == Some(false) {
             return Err(refused("this board is a member of a Bramble cluster, which always uses mutual TLS"));
         }
-        let conflict = tls_conflict(board);
+        let conflict = tls_conflict(node);
         if let Some(conflict) =
-            conflict.as_ref().filter(|_| wishes.tls.is_some_and(|tls| tls != present.tls || tls && board.facts.is_open))
+            conflict.as_ref().filter(|_| wishes.tls.is_some_and(|tls| tls != present.tls || tls && node.facts.is_open))
         {
             // Settings that have no effect can always be removed.
-            if wishes.tls == Some(true) || board.facts.obstacle.is_some() {
+            if wishes.tls == Some(true) || node.facts.obstacle.is_some() {
                 return Err(refused(&format!("the TLS settings cannot be changed, because {conflict}")));
             }
         }
-        if board.facts.store.kind == StoreKind::Shared {
+        if node.facts.store.kind == StoreKind::Shared {
             return match wishes.low_wear {
                 Some(true) => Err(refused("this board is a member of a Bramble cluster, which syncs every write")),
                 Some(false) | None => Ok(()),
             };
         }
-        let offer = if asks { offer(board, self.data_dir(board)) } else { Offer::default() };
+        let offer = if asks { offer(node, self.data_dir(node)) } else { Offer::default() };
         self.tuning = inherit::tuning(present, wishes, offer);
-        if matches!(self.step.source(), Some(Own::Etcd(_))) || board.k3s.has_had_etcd() && !present.is_present() {
-            let dropped = inherit::add_etcd_settings(&mut self.tuning, &board.k3s.settings);
-            let Snapshots { variables, destination, missing } = Snapshots::of(&board.k3s.settings);
+        if matches!(self.step.source(), Some(Own::Etcd(_))) || node.k3s.has_had_etcd() && !present.is_present() {
+            let dropped = inherit::add_etcd_settings(&mut self.tuning, &node.k3s.settings);
+            let Snapshots { variables, destination, missing } = Snapshots::of(&node.k3s.settings);
             self.tuning.variables.extend(variables.into_iter().map(|(name, value)| (name.to_owned(), value)));
-            let destination = destination.filter(|_| self.step.source().is_some() && has_default_backups(&board.service));
+            let destination = destination.filter(|_| self.step.source().is_some() && has_default_backups(&node.service));
             let place = destination.map(|place| format!(", and sends them to {place} with a log of the changes in between"));
             self.details.push(format!("k3s's etcd snapshots end. Bramble takes backups instead{}.", place.unwrap_or_default()));
             self.details.extend(missing.iter().map(|setting| format!("Not carried over: {setting}")));
             self.details.extend(dropped.iter().map(|flag| format!("Not carried over: the etcd-arg {flag}.")));
         }
-        self.describe_variables(board);
+        self.describe_variables(node);
         Ok(())
     }
 
-    fn describe_access(&mut self, board: &Board) {
-        let present = &board.service.tuning;
+    fn describe_access(&mut self, node: &Node) {
+        let present = &node.service.tuning;
         // A listener of the owner's overrides the one with TLS.
-        if self.tuning.tls && !(present.tls && board.facts.is_open) {
+        if self.tuning.tls && !(present.tls && node.facts.is_open) {
             self.details.push(
                 "Only root can use the store, by mutual TLS (--tls). If other programs here use it without a certificate, add --no-tls.".into(),
             );
-        } else if board.facts.is_open || present.tls {
+        } else if node.facts.is_open || present.tls {
             self.details
                 .push("Every user of this board, and every pod on its network, can read and change Kubernetes's Secrets.".into());
         }
@@ -228,10 +228,10 @@ impl Proposal {
         }
     }
 
-    fn describe_variables(&mut self, board: &Board) {
-        let present = &board.service.tuning;
+    fn describe_variables(&mut self, node: &Node) {
+        let present = &node.service.tuning;
         for (name, value) in self.tuning.variables.iter().filter(|(name, value)| present.variables.get(*name) != Some(value)) {
-            self.details.push(match owners_value(board, name).filter(|own| own != value) {
+            self.details.push(match owners_value(node, name).filter(|own| own != value) {
                 Some(own) => format!("The service keeps its setting {name}={own}, instead of {value}."),
                 None if (name.as_str(), value.as_str()) == REQUEST_LIMIT => "Objects may take up to 2 MiB, as on SQLite.".into(),
                 None => format!("The service gets {name}={value}."),
@@ -239,8 +239,8 @@ impl Proposal {
         }
     }
 
-    fn describe_elections(&mut self, board: &Board) {
-        if board.facts.is_sole_server() {
+    fn describe_elections(&mut self, node: &Node) {
+        if node.facts.is_sole_server() {
             self.details.push("Leader elections are off, and k3s's own is slow, until other servers can reach the store.".into());
         } else {
             self.details.push(
@@ -250,12 +250,12 @@ impl Proposal {
     }
 
     /// Checks what can be checked while k3s runs.
-    fn check_source(&mut self, board: &Board, own: &Own) -> Result<(), Exit> {
-        let quota = self.quota(board);
+    fn check_source(&mut self, node: &Node, own: &Own) -> Result<(), Exit> {
+        let quota = self.quota(node);
         let bytes = match own {
             Own::Sqlite(path) => {
                 fs::metadata(path).map_err(|error| Fault::io("read", path, &error))?;
-                if let Some(program) = sqlite::other_reader(path, board.k3s.unit.as_ref()) {
+                if let Some(program) = sqlite::other_reader(path, node.k3s.unit.as_ref()) {
                     return Err(refused(&format!("{program} has k3s's database open: stop it first")));
                 }
                 self.details.extend(quota.map(|quota| format!("Unlike SQLite, the store has a quota: {}.", format_bytes(quota))));
@@ -263,7 +263,7 @@ impl Proposal {
             }
             Own::Etcd(dir) => DataDir::at(dir).db.metadata().map_or(0, |db| db.len()),
         };
-        let data_dir = self.data_dir(board);
+        let data_dir = self.data_dir(node);
         let check_space = |bytes| migrate::check_space(data_dir, bytes, quota);
         if check_space(0).is_err() {
             return Err(refused(&format!("the disk of {} is full", data_dir.display())));
@@ -276,16 +276,16 @@ impl Proposal {
     }
 
     /// The quota that the service will have.
-    fn quota(&self, board: &Board) -> Option<u64> {
+    fn quota(&self, node: &Node) -> Option<u64> {
         let name = "ETCD_QUOTA_BACKEND_BYTES";
-        let inherited = self.tuning.variables.get(name).filter(|_| owners_value(board, name).is_none());
+        let inherited = self.tuning.variables.get(name).filter(|_| owners_value(node, name).is_none());
         let config = inherited.and_then(|value| server_config(&[], &[(name.into(), value.clone())]).ok());
-        config.as_ref().unwrap_or(&board.service.config).quota_backend_bytes
+        config.as_ref().unwrap_or(&node.service.config).quota_backend_bytes
     }
 
-    fn add_risks(&mut self, board: &Board) {
-        let facts = &board.facts;
-        if self.step.source().is_some() || facts.is_running() && board.journal.is_none() {
+    fn add_risks(&mut self, node: &Node) {
+        let facts = &node.facts;
+        if self.step.source().is_some() || facts.is_running() && node.journal.is_none() {
             self.risks.push("Kubernetes's API is down meanwhile".into());
         }
         if matches!(self.step.source(), Some(Own::Sqlite(_))) && !sqlite::is_installed() {
@@ -298,7 +298,7 @@ impl Proposal {
             self.risks.push("k3s's own datastore is moved aside, and Kubernetes loses the changes that only it has".into());
         }
         if matches!(self.step, Switch::Fresh(_)) {
-            let keys = board.store.as_ref().map_or(0, |store| store.keys);
+            let keys = node.store.as_ref().map_or(0, |store| store.keys);
             self.risks.push(format!("Kubernetes loses the store's {keys} keys. The old store and its backups are kept"));
         } else if let Some(obstacle) = state::token_obstacle(facts.fit()).filter(|_| self.step == Switch::Select) {
             self.details.push(format!("{obstacle} before you install k3s. Otherwise it will not start."));
@@ -307,33 +307,33 @@ impl Proposal {
 }
 
 /// The command that applies what a plan with a question would have included, and `wishes` have not declined.
-pub fn remaining_offer(board: &Board, wishes: Wishes) -> Option<String> {
-    let present = &board.service.tuning;
-    let offered = inherit::tuning(present, wishes, offer(board, &board.service.config.data_dir));
+pub fn remaining_offer(node: &Node, wishes: Wishes) -> Option<String> {
+    let present = &node.service.tuning;
+    let offered = inherit::tuning(present, wishes, offer(node, &node.service.config.data_dir));
     let gains = [
         (offered.tls && !present.tls, "close the store to other users", " --tls"),
         (offered.low_wear && !present.low_wear, "spare the card", " --low-wear"),
     ];
     let (aims, flags): (Vec<&str>, String) = gains.into_iter().filter(|gain| gain.0).map(|(_, aim, flag)| (aim, flag)).unzip();
-    (!aims.is_empty() && board.service.boards.is_none()).then(|| format!("To {}: {SWITCH}{flags}", aims.join(" and ")))
+    (!aims.is_empty() && node.service.boards.is_none()).then(|| format!("To {}: {SWITCH}{flags}", aims.join(" and ")))
 }
 
 /// An embedded etcd syncs every write, and SQLite does not.
-fn offer(board: &Board, data_dir: &Path) -> Offer {
+fn offer(node: &Node, data_dir: &Path) -> Offer {
     let is_card = Placement::of(&existing_part(data_dir)).is_some_and(|placement| placement.is_card());
-    Offer { tls: tls_conflict(board).is_none(), low_wear: is_card && !board.k3s.has_had_etcd() }
+    Offer { tls: tls_conflict(node).is_none(), low_wear: is_card && !node.k3s.has_had_etcd() }
 }
 
 /// Why mutual TLS on loopback would have no effect, or would lock k3s out, as a clause.
-fn tls_conflict(board: &Board) -> Option<String> {
-    let variable = Tuning::tls_conflict(&board.service).map(|name| format!("bramble.service sets {name}"));
-    let others = (!board.facts.is_sole_server()).then(|| "other servers use the store".to_owned());
-    variable.or(board.facts.obstacle.clone()).or(others)
+fn tls_conflict(node: &Node) -> Option<String> {
+    let variable = Tuning::tls_conflict(&node.service).map(|name| format!("bramble.service sets {name}"));
+    let others = (!node.facts.is_sole_server()).then(|| "other servers use the store".to_owned());
+    variable.or(node.facts.obstacle.clone()).or(others)
 }
 
 /// The value of a variable that the service has from elsewhere than its tuning.
-fn owners_value<'a>(board: &'a Board, name: &str) -> Option<&'a str> {
-    board.service.variable(name).filter(|value| board.service.tuning.variables.get(name).is_none_or(|own| own != value))
+fn owners_value<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
+    node.service.variable(name).filter(|value| node.service.tuning.variables.get(name).is_none_or(|own| own != value))
 }
 
 /// The resolved form of `path`, or of its closest ancestor that exists.

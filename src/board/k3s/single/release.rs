@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::facts::Board;
+use super::facts::Node;
 use super::sqlite;
 use crate::backup::{Backup, MemberState, Staging, scratch_dir};
 use crate::board::k3s::model::datastore::{self, Datastore, SQLITE_ENDPOINT};
@@ -19,8 +19,8 @@ use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
 
 /// Stops k3s, if it is installed.
-pub fn stop_k3s(board: &Board) -> Result<(), Exit> {
-    if board.facts.is_installed() {
+pub fn stop_k3s(node: &Node) -> Result<(), Exit> {
+    if node.facts.is_installed() {
         println_lossy!("Stopping k3s. Its pods keep running.");
         k3s::stop()?;
     }
@@ -28,41 +28,41 @@ pub fn stop_k3s(board: &Board) -> Result<(), Exit> {
 }
 
 /// Stops k3s, and then the service, so that no write follows.
-pub fn stop_both(board: &Board) -> Result<(), Exit> {
-    stop_k3s(board)?;
-    board.service.stop()
+pub fn stop_both(node: &Node) -> Result<(), Exit> {
+    stop_k3s(node)?;
+    node.service.stop()
 }
 
-fn start_k3s(board: &Board) -> Result<(), Exit> {
-    if board.facts.is_installed() { k3s::start() } else { Ok(()) }
+fn start_k3s(node: &Node) -> Result<(), Exit> {
+    if node.facts.is_installed() { k3s::start() } else { Ok(()) }
 }
 
 /// Starts k3s again after the failure of a step, on the datastore that it selects now. Returns the error to report.
-pub fn recover(board: &Board, journal: Journal, failure: Exit) -> Exit {
-    let facts = &board.facts;
+pub fn recover(node: &Node, journal: Journal, failure: Exit) -> Exit {
+    let facts = &node.facts;
     // k3s would start on an empty database, or on the one that an earlier switch has converted.
     let lacks_newest_data = match facts.datastore {
         Datastore::None => facts.fit() != Fit::NoCluster,
         Datastore::Sqlite(_) => facts.fit() == Fit::Fits && facts.store.kind != StoreKind::Copy && !facts.serves_sqlite,
         _ => false,
     };
-    let outcome = board.datastore_now().and_then(|datastore| match datastore {
+    let outcome = node.datastore_now().and_then(|datastore| match datastore {
         Datastore::Bramble => {
-            let started = board.service.enable().and_then(|()| board.service.start_in_background());
-            start_k3s(board).and(started).map(|()| "k3s is set to use Bramble")
+            let started = node.service.enable().and_then(|()| node.service.start_in_background());
+            start_k3s(node).and(started).map(|()| "k3s is set to use Bramble")
         }
-        _ if datastore == Datastore::Missing || lacks_newest_data => board
+        _ if datastore == Datastore::Missing || lacks_newest_data => node
             .service
             .start_in_background()
             .map(|()| "k3s stays stopped, and its pods keep running. Remove the cause, and repeat this"),
-        _ => finish(board, journal).map(|()| "k3s keeps its own datastore"),
+        _ => finish(node, journal).map(|()| "k3s keeps its own datastore"),
     });
     Exit::error(format!("{}. {}", failure.text, outcome.map_or_else(|second| format!("Also, {}", second.text), str::to_owned)))
 }
 
 /// Reads the stopped service's store.
-pub fn read_store(board: &Board) -> Result<Backup, Exit> {
-    let config = &board.service.config;
+pub fn read_store(node: &Node) -> Result<Backup, Exit> {
+    let config = &node.service.config;
     let scratch = scratch_dir(&config.data_dir);
     let state = with_elapsed("Reading the store", || MemberState::read(&config.data_dir, config.wal_dir.as_deref(), &scratch))?;
     if let Some(cause) = &state.corruption {
@@ -72,27 +72,27 @@ pub fn read_store(board: &Board) -> Result<Backup, Exit> {
 }
 
 /// Replaces k3s's SQLite database with the stopped service's data.
-pub fn export_to_sqlite(board: &Board) -> Result<(), Exit> {
-    sqlite::replace(&board.k3s.sqlite_path(), &read_store(board)?)
+pub fn export_to_sqlite(node: &Node) -> Result<(), Exit> {
+    sqlite::replace(&node.k3s.sqlite_path(), &read_store(node)?)
 }
 
 /// Makes k3s select SQLite.
-pub fn select_sqlite(board: &Board) -> Result<(), Exit> {
-    let drop_in = &board.k3s.drop_in;
-    let (_, is_named) = datastore::sqlite_target(&board.k3s.settings, &drop_in.origin());
+pub fn select_sqlite(node: &Node) -> Result<(), Exit> {
+    let drop_in = &node.k3s.drop_in;
+    let (_, is_named) = datastore::sqlite_target(&node.k3s.settings, &drop_in.origin());
     drop_in.write(&if is_named { drop_in.with_endpoint(SQLITE_ENDPOINT) } else { drop_in.without_datastore() })
 }
 
 /// Starts k3s, which has selected its own datastore, and moves a store that is only a copy out of the service's way.
-pub fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
-    let service = &board.service;
+pub fn finish(node: &Node, journal: Journal) -> Result<(), Exit> {
+    let service = &node.service;
     let config = &service.config;
-    let is_etcd = match board.datastore_now()? {
+    let is_etcd = match node.datastore_now()? {
         Datastore::Bramble => return Err(Exit::error("k3s's settings have changed meanwhile. Run this command again")),
         datastore => matches!(datastore, Datastore::Etcd(_)),
     };
-    if board.facts.store.kind == StoreKind::Shared {
-        return start_k3s(board).and_then(|()| journal.remove());
+    if node.facts.store.kind == StoreKind::Shared {
+        return start_k3s(node).and_then(|()| journal.remove());
     }
     service.stop()?;
     // The embedded etcd needs Bramble's ports.
@@ -101,10 +101,10 @@ pub fn finish(board: &Board, journal: Journal) -> Result<(), Exit> {
         service.disable()?;
     }
     if is_etcd {
-        board.k3s.drop_in.write(&board.k3s.drop_in.without_datastore())?;
+        node.k3s.drop_in.write(&node.k3s.drop_in.without_datastore())?;
     }
     drop_in::write_unit("")?;
-    start_k3s(board)?;
+    start_k3s(node)?;
     let kind = StoreKind::of(service, &Store::inspect(config)?, Some(&journal));
     if kind == StoreKind::Copy {
         service.move_store_aside()?;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::facts::Board;
+use super::facts::Node;
 use super::release;
 use crate::backup::scratch_dir;
 use crate::board::k3s::model::facts::StoreKind;
@@ -22,69 +22,69 @@ use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
 
 /// Returns a k3s that ran on Bramble, and the service, to the settings that they had. Returns a sentence about the result.
-pub fn restore_settings(board: &Board, journal: Journal, previous: &Tuning) -> Result<String, Exit> {
+pub fn restore_settings(node: &Node, journal: Journal, previous: &Tuning) -> Result<String, Exit> {
     let changes_service = Tuning::read()? != *previous;
     k3s::stop()?;
     let restore = || {
         if changes_service {
-            board.service.stop()?;
-            previous.write(&board.service)?;
+            node.service.stop()?;
+            previous.write(&node.service)?;
         }
-        board.k3s.drop_in.write(&board.k3s.drop_in.texts)
+        node.k3s.drop_in.write(&node.k3s.drop_in.texts)
     };
-    restore().and(board.service.start_in_background()).and(k3s::start())?;
+    restore().and(node.service.start_in_background()).and(k3s::start())?;
     journal.remove()?;
     Ok("The previous settings are back in force".into())
 }
 
 /// Returns k3s to the datastore that it had, with any writes since then. Returns a sentence about the result.
-pub fn roll_back(board: &Board, journal: Journal, timeout: Duration) -> Result<String, Exit> {
+pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<String, Exit> {
     // Since an interrupted run, the store may have been restored, or may have gained members.
-    let is_copy = StoreKind::of(&board.service, &Store::inspect(&board.service.config)?, Some(&journal)) == StoreKind::Copy;
-    let Some(source) = journal.source.clone().filter(|_| is_copy && board.facts.obstacle.is_none()) else {
+    let is_copy = StoreKind::of(&node.service, &Store::inspect(&node.service.config)?, Some(&journal)) == StoreKind::Copy;
+    let Some(source) = journal.source.clone().filter(|_| is_copy && node.facts.obstacle.is_none()) else {
         journal.remove()?;
         return Ok("k3s stays set to use Bramble, which has all of its data".into());
     };
     println_lossy!("k3s has not come up. Going back to its own datastore.");
-    if let Err(failure) = release::stop_both(board).and_then(|()| give_back(board, &source)) {
-        return Err(release::recover(board, journal, failure));
+    if let Err(failure) = release::stop_both(node).and_then(|()| give_back(node, &source)) {
+        return Err(release::recover(node, journal, failure));
     }
-    release::finish(board, journal)?;
+    release::finish(node, journal)?;
     let state = if k3s::wait_until(timeout, &|| true) { "runs" } else { "is starting" };
     Ok(format!("k3s {state} on its own datastore again, which has every write"))
 }
 
 /// Makes the stopped k3s select the datastore `source`, after bringing that up to date.
-fn give_back(board: &Board, source: &Source) -> Result<(), Exit> {
+fn give_back(node: &Node, source: &Source) -> Result<(), Exit> {
     let has_writes = {
-        let config = &board.service.config;
+        let config = &node.service.config;
         let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
         with_elapsed("Reading the store", || migrate::has_writes_after(&mut member.verify()?, source.revision))?
     };
     let Some(kept) = &source.etcd_member else {
         // Since an interrupted run, the old database may have been deleted.
-        if has_writes || !board.k3s.has_sqlite_data() {
-            release::export_to_sqlite(board)?;
+        if has_writes || !node.k3s.has_sqlite_data() {
+            release::export_to_sqlite(node)?;
         }
-        return release::select_sqlite(board);
+        return release::select_sqlite(node);
     };
-    let member = if has_writes { update_etcd(board, kept)? } else { kept.clone() };
+    let member = if has_writes { update_etcd(node, kept)? } else { kept.clone() };
     // Otherwise Bramble would take etcd's ports after a reboot.
-    board.service.disable()?;
+    node.service.disable()?;
     rename(&member, &DataDir::at(parent(kept)).member)
 }
 
 /// Copies etcd's member directory `kept`, with the stopped service's data in place of its own. Returns the copy.
-fn update_etcd(board: &Board, kept: &Path) -> Result<PathBuf, Exit> {
+fn update_etcd(node: &Node, kept: &Path) -> Result<PathBuf, Exit> {
     let copy = kept.with_extension("partial");
     // Only an interrupted run has left one.
     _ = fs::remove_dir_all(&copy);
     let fill = || {
-        let original = EtcdMember::open(kept, None, &board.service.config)?;
+        let original = EtcdMember::open(kept, None, &node.service.config)?;
         folder::create_dir(&copy, 0o700)?;
         let copied = store::copy_tree(kept, &copy).and_then(|()| Ok(rustix::fs::syncfs(fs::File::open(&copy)?)?));
         copied.map_err(|error| Fault::io("copy etcd's files to", &copy, &error))?;
-        Ok(original.write_updated(&release::read_store(board)?, &DataDir::of_member(&copy).db)?)
+        Ok(original.write_updated(&release::read_store(node)?, &DataDir::of_member(&copy).db)?)
     };
     fill().inspect_err(|_: &Exit| _ = fs::remove_dir_all(&copy))?;
     Ok(copy)

@@ -26,7 +26,7 @@ use tuning::Tuning;
 use unit::systemctl;
 
 pub use restart::Restart;
-pub use unit::{STARTING_STATUS, State, Unit};
+pub use unit::{STARTING_STATUS, Unit, UnitState};
 
 /// The unit's own data directory.
 pub const DEFAULT_DATA_DIR: &str = "/var/lib/bramble";
@@ -186,13 +186,13 @@ impl Service {
                     Ok(answer) => return Ok(answer),
                     Err(why) => why,
                 }
-            } else if unit.state == State::Restarting {
+            } else if unit.state == UnitState::Restarting {
                 "it has exited".into()
             } else {
                 "it has not started".into()
             };
             // A start can wait for the network or a mount, during which the service counts as stopped.
-            if unit.state == State::Restarting
+            if unit.state == UnitState::Restarting
                 || start.elapsed() > if unit.is_starting() { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT }
             {
                 return Err(Exit::error(format!("bramble.service does not serve: {why}. For the cause, {SEE_LOG}")));

@@ -17,14 +17,14 @@ const PROPERTIES: &str = "LoadState,SubState,ExecStart,Environment,EnvironmentFi
 
 /// The service at one moment.
 pub struct Unit {
-    pub state: State,
+    pub state: UnitState,
     /// `NAME=VALUE` lines.
     properties: String,
 }
 
 /// The phase of the service's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum UnitState {
     Stopped,
     /// The server has neither become ready nor exited.
     Starting,
@@ -69,31 +69,31 @@ impl Unit {
 
     /// Parses the output of `systemctl show`.
     pub fn parse(properties: String) -> Unit {
-        let mut unit = Unit { state: State::Starting, properties };
+        let mut unit = Unit { state: UnitState::Starting, properties };
         unit.state = match unit.property("SubState") {
-            "running" if !unit.property("StatusText").starts_with(STARTING_STATUS) => State::Running,
-            "dead" => State::Stopped,
-            "failed" => State::Failed,
-            state if state.contains("auto-restart") => State::Restarting,
-            state if state.starts_with("stop") || state.starts_with("final") => State::Stopping,
-            _ => State::Starting,
+            "running" if !unit.property("StatusText").starts_with(STARTING_STATUS) => UnitState::Running,
+            "dead" => UnitState::Stopped,
+            "failed" => UnitState::Failed,
+            state if state.contains("auto-restart") => UnitState::Restarting,
+            state if state.starts_with("stop") || state.starts_with("final") => UnitState::Stopping,
+            _ => UnitState::Starting,
         };
         unit
     }
 
     /// Whether the server's process exists, but serves no clients.
     pub fn is_starting(&self) -> bool {
-        matches!(self.state, State::Starting | State::Stopping)
+        matches!(self.state, UnitState::Starting | UnitState::Stopping)
     }
 
     /// Whether the server has reported that it serves clients.
     pub fn is_running(&self) -> bool {
-        self.state == State::Running
+        self.state == UnitState::Running
     }
 
     /// Whether the service is stopped and stays so.
     pub fn is_stopped(&self) -> bool {
-        matches!(self.state, State::Stopped | State::Failed)
+        matches!(self.state, UnitState::Stopped | UnitState::Failed)
     }
 
     /// The variables with which the running process has started. The configured ones stand in if `/proc` does not show them.

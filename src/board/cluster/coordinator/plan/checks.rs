@@ -28,7 +28,7 @@ impl<'a> Planner<'a> {
     fn voters(&self) -> Vec<&str> {
         if self.members.is_empty() {
             let names = self.roster().boards.iter().map(|board| board.name.as_str());
-            return names.filter(|name| !self.plan.directory.vacant.contains(*name)).collect();
+            return names.filter(|name| !self.rollout.directory.vacant.contains(*name)).collect();
         }
         self.members.iter().filter(|member| !member.is_learner).map(|member| member.name.as_str()).collect()
     }
@@ -48,7 +48,7 @@ impl<'a> Planner<'a> {
     /// Whether the cluster serves now. A voter that ssh cannot reach may still be part of its quorum.
     pub(super) fn has_quorum(&self) -> bool {
         self.has_quorum_without(&[])
-            || self.survey.values().filter_map(Machine::card).any(|card| self.plan.directory.owns(card) && card.has_leader())
+            || self.survey.values().filter_map(Machine::card).any(|card| self.rollout.directory.owns(card) && card.has_leader())
     }
 
     /// Whether a card's member runs, and is not cut off from a leader that others know.
@@ -96,7 +96,7 @@ impl<'a> Planner<'a> {
             Some(Machine::Unreachable(why)) => {
                 Err(refusal(&format!("cannot inspect {name}: {why}"), "Correct that, and run this again"))
             }
-            Some(Machine::Installed(card)) if !self.plan.directory.owns(card) && card.is_running => Err(refusal(
+            Some(Machine::Installed(card)) if !self.rollout.directory.owns(card) && card.is_running => Err(refusal(
                 &format!("{address} runs a member of a cluster with another CA"),
                 &format!(
                     "If that cluster's directory is lost, run `bramble cluster new-ca {address} --ssh`. To take the board out of it, \
@@ -104,7 +104,7 @@ impl<'a> Planner<'a> {
                 ),
             )),
             Some(Machine::Installed(card))
-                if card.name != *name && self.plan.directory.owns(card) && self.roster().get(&card.name).is_some() =>
+                if card.name != *name && self.rollout.directory.owns(card) && self.roster().get(&card.name).is_some() =>
             {
                 Err(refusal(&format!("{address} is the board {}, not {name}", card.name), "Check the address"))
             }
@@ -114,7 +114,7 @@ impl<'a> Planner<'a> {
 
     /// Asks before boards with a quorum take a new CA, during which the two halves refuse each other.
     pub(super) fn check_ca_change(&mut self, is_intended: bool) -> Result<(), Exit> {
-        let has_old_ca = |card: &Card| self.plan.directory.ca.as_ref() != Some(&card.ca);
+        let has_old_ca = |card: &Card| self.rollout.directory.ca.as_ref() != Some(&card.ca);
         if let Some(card) = self.cards.iter().find(|card| has_old_ca(card) && !card.can_change_ca) {
             return Err(refusal(&format!("the release on {} cannot change its CA", card.name), "Upgrade Bramble there"));
         }
@@ -135,7 +135,7 @@ impl<'a> Planner<'a> {
         }
         self.note("Each member restarts with its store. The cluster pauses until a majority has the new CA.");
         self.note("All earlier certificates stop working. Give each application a new folder with `bramble cluster client`.");
-        self.plan.question = Some("Replace the CA?");
+        self.rollout.question = Some("Replace the CA?");
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ impl Planner<'_> {
     /// Appends the install of a board that the operator has named.
     pub(super) fn install(&mut self, board: &Board) -> &mut Install {
         let board = board.clone();
-        self.plan.installs.push(Install {
+        self.rollout.installs.push(Install {
             board,
             new_cluster: false,
             no_wait: false,
@@ -16,7 +16,7 @@ impl Planner<'_> {
             is_new: false,
             on_failure: OnFailure::Stop,
         });
-        self.plan.installs.last_mut().expect("it was just pushed")
+        self.rollout.installs.last_mut().expect("it was just pushed")
     }
 
     /// Appends an install for each board but the `excluded` ones. Those that are likely to fail come last.
@@ -24,7 +24,7 @@ impl Planner<'_> {
         let mut boards = self.roster().boards.clone();
         boards.retain(|board| !excluded.contains(&board.name) && self.may_get_keys(board));
         boards.sort_by_key(|board| match self.machine(board) {
-            Some(Machine::Installed(card)) if self.plan.directory.owns(card) => u8::from(!card.has_leader()),
+            Some(Machine::Installed(card)) if self.rollout.directory.owns(card) => u8::from(!card.has_leader()),
             None | Some(Machine::Standalone { .. } | Machine::Installed(_)) => 2,
             Some(Machine::Unreachable(_)) => 3,
         });
@@ -37,7 +37,7 @@ impl Planner<'_> {
 
     /// After the `joined` boards, updates the running ones that lack an endpoint or a key. Without a survey, `has_changed` decides.
     pub(super) fn update_others(&mut self, joined: &[String], has_changed: bool) {
-        let record = &self.plan.directory.record;
+        let record = &self.rollout.directory.record;
         let has_new_keys = joined.iter().any(|name| record.revoked.count_missing(&record.issued.owned_by(name)) == 0);
         let mut excluded = joined.to_vec();
         for board in record.roster.boards.iter().filter(|board| !joined.contains(&board.name)) {
@@ -46,14 +46,14 @@ impl Planner<'_> {
                 let lacks =
                     |board: &Board| card.record.roster.get(&board.name).is_none_or(|old| old.addresses != board.addresses);
                 has_new_keys
-                    || !self.plan.renewed.iter().all(|name| joined.contains(name))
+                    || !self.rollout.renewed.iter().all(|name| joined.contains(name))
                     || record.roster.boards.iter().any(lacks)
                     || card.record.revoked.count_missing(&record.revoked) > 0
             });
             // An install would start a member that the operator has stopped.
             let is_down = !self.cards.is_empty() && !self.is_running(&board.name);
-            if is_behind && is_down && !self.plan.directory.vacant.contains(&board.name) {
-                self.plan.gaps.push(format!("{} is down. When it is back, run `bramble cluster sync --ssh`", board.name));
+            if is_behind && is_down && !self.rollout.directory.vacant.contains(&board.name) {
+                self.rollout.gaps.push(format!("{} is down. When it is back, run `bramble cluster sync --ssh`", board.name));
             }
             if !is_behind || is_down {
                 excluded.push(board.name.clone());
@@ -65,8 +65,8 @@ impl Planner<'_> {
     /// Lets only the last installed member wait for the quorum, which may not return before it.
     pub(super) fn wait_only_for_the_last(&mut self) {
         let has_card = |install: &Install| self.cards.is_empty() || self.card(&install.board.name).is_some();
-        let last = self.plan.installs.iter().rposition(has_card).unwrap_or_default();
-        for install in &mut self.plan.installs[..last] {
+        let last = self.rollout.installs.iter().rposition(has_card).unwrap_or_default();
+        for install in &mut self.rollout.installs[..last] {
             install.no_wait = true;
         }
     }
@@ -76,8 +76,8 @@ impl Planner<'_> {
         for name in self.members.iter().map(|member| &member.name).filter(|name| !name.is_empty()) {
             let removes =
                 |install: &Install| install.remove.contains(name) || install.is_new && install.board.replaces.contains(name);
-            if self.roster().get(name).is_none() && !self.plan.installs.iter().any(removes) {
-                self.plan.gaps.push(format!("the member {name} is not one of the boards: add it or remove it"));
+            if self.roster().get(name).is_none() && !self.rollout.installs.iter().any(removes) {
+                self.rollout.gaps.push(format!("the member {name} is not one of the boards: add it or remove it"));
             }
         }
     }
@@ -95,7 +95,7 @@ impl Planner<'_> {
     fn may_get_keys(&mut self, board: &Board) -> bool {
         let name = &board.name;
         let address = &board.addresses[0];
-        let directory = &self.plan.directory;
+        let directory = &self.rollout.directory;
         let problem = match self.machine(board).and_then(Machine::card).filter(|card| directory.owns(card)) {
             Some(card) if card.name != *name && self.roster().get(&card.name).is_some() => {
                 format!("{address} is now {0}: run `bramble cluster move {0}={address} --ssh`, with all other changes", card.name)
@@ -112,7 +112,7 @@ impl Planner<'_> {
             _ => return true,
         };
         if self.is_member(name) {
-            self.plan.gaps.push(format!("{name} gets no folder, because {problem}"));
+            self.rollout.gaps.push(format!("{name} gets no folder, because {problem}"));
         } else {
             self.note(format!("Leaving out {name}, because {problem}."));
         }

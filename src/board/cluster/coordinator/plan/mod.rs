@@ -45,7 +45,7 @@ pub enum Command {
 
 /// Everything that a command is going to do.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct Rollout {
     /// The new contents of the directory.
     pub directory: Directory,
     /// The folders that get new certificates.
@@ -94,13 +94,13 @@ struct Planner<'a> {
     cards: Vec<&'a Card>,
     /// The member list of one of them, preferably one with a leader. Empty if none tells.
     members: &'a [MemberView],
-    plan: Plan,
+    rollout: Rollout,
 }
 
 /// Plans `command`. An error is a refusal.
-pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result<Plan, Exit> {
-    let plan = Plan { directory: directory.clone(), retry: "run this command again", ..Plan::default() };
-    let mut planner = Planner { survey, cards: Vec::new(), members: &[], plan };
+pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result<Rollout, Exit> {
+    let rollout = Rollout { directory: directory.clone(), retry: "run this command again", ..Rollout::default() };
+    let mut planner = Planner { survey, cards: Vec::new(), members: &[], rollout };
     if let Command::NewCa(addresses) = command {
         planner.retire_ca(addresses)?;
     }
@@ -120,7 +120,7 @@ pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result
     }
     planner.ask_if_revocations_end_the_quorum(had_quorum);
     planner.report_unlisted_members();
-    Ok(planner.plan)
+    Ok(planner.rollout)
 }
 
 impl Command {
@@ -142,7 +142,7 @@ impl Command {
     }
 }
 
-impl Plan {
+impl Rollout {
     /// Calls `install`, which returns whether it has succeeded, for each step that is due. Returns the steps that remain.
     pub fn run(&self, install: &mut dyn FnMut(&Install) -> bool) -> Vec<&Install> {
         let mut remaining: Vec<&Install> = Vec::new();
@@ -158,16 +158,16 @@ impl Plan {
 
 impl Planner<'_> {
     fn roster(&self) -> &Roster {
-        &self.plan.directory.record.roster
+        &self.rollout.directory.record.roster
     }
 
     fn note(&mut self, text: impl Into<String>) {
-        self.plan.notes.push(text.into());
+        self.rollout.notes.push(text.into());
     }
 
     /// Makes all earlier folders outdated, also for release 0.3.0.
     fn raise_generation(&mut self) {
-        let generation = &mut self.plan.directory.record.generation;
+        let generation = &mut self.rollout.directory.record.generation;
         *generation = generation.saturating_add(1);
     }
 

@@ -8,7 +8,7 @@ use crate::terminal::Exit;
 impl<'a> Planner<'a> {
     /// Selects the cards to trust, and merges their records into the directory's.
     pub(super) fn reconcile(&mut self, command: &Command) -> Result<(), Exit> {
-        let directory = &self.plan.directory;
+        let directory = &self.rollout.directory;
         let mut cards: Vec<&Card> = self.survey.values().filter_map(Machine::card).collect();
         cards.retain(|card| !card.is_revoked_by(&directory.record));
         // A card that is being revoked may be in a thief's hands.
@@ -41,7 +41,7 @@ impl<'a> Planner<'a> {
 
     fn merge(&mut self, witnesses: &[&'a Card], leaving: &[String]) {
         let records: Vec<&Record> = witnesses.iter().map(|card| &card.record).collect();
-        let record = &mut self.plan.directory.record;
+        let record = &mut self.rollout.directory.record;
         let known_revocations = record.revoked.0.len();
         let is_outdated = record.merge(&records) || record.revoked.0.len() > known_revocations;
         // Release 0.3.0 gave the boards no list of issued keys.
@@ -53,22 +53,22 @@ impl<'a> Planner<'a> {
         // Without a leader, the member list may be from before a removal.
         let is_current = self.members.iter().any(|member| member.is_leader);
         for name in self.members.iter().map(|member| &member.name).filter(|name| is_current && !leaving.contains(name)) {
-            if self.plan.directory.record.keep_member(name, &records) {
+            if self.rollout.directory.record.keep_member(name, &records) {
                 self.note(format!("{name} is a member of the running cluster, so it stays one of the boards."));
-                self.plan.renewed.push(name.clone());
+                self.rollout.renewed.push(name.clone());
             }
         }
         if !is_outdated {
             return;
         }
-        if self.plan.directory.ca.is_some() {
+        if self.rollout.directory.ca.is_some() {
             self.note("The directory is older than the boards, so it takes their list of boards and their revoked keys.");
         }
         for board in self.roster().boards.clone() {
             // Its certificate may be for other addresses, or from before a renewal.
-            self.plan.renewed.push(board.name.clone());
+            self.rollout.renewed.push(board.name.clone());
             let has_card = self.card(&board.name).is_some();
-            let directory = &mut self.plan.directory;
+            let directory = &mut self.rollout.directory;
             if has_card {
                 directory.vacant.remove(&board.name);
             } else if board.replaces.contains(&board.name)

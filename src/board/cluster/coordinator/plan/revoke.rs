@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{OnFailure, Plan, Planner};
+use super::{OnFailure, Planner, Rollout};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::pki::client_folder::folder_name;
 use crate::board::cluster::pki::roster::Board;
@@ -13,8 +13,8 @@ impl Planner<'_> {
     pub(super) fn revoke(&mut self, name: &str, keeps_card: bool) -> Result<(), Exit> {
         self.check_some_are_reachable(&[name.to_owned()])?;
         // A second revocation would replace the new keys too.
-        self.plan.retry = "run `bramble cluster sync --ssh`";
-        let directory = &self.plan.directory;
+        self.rollout.retry = "run `bramble cluster sync --ssh`";
+        let directory = &self.rollout.directory;
         match self.roster().get(name).cloned() {
             Some(board) if keeps_card => self.revoke_copy(&board),
             None if keeps_card => Err(self.unknown_board(name)),
@@ -34,7 +34,7 @@ impl Planner<'_> {
 
     /// Asks before the installs cut off members that the quorum needs. Any command may complete an interrupted revocation.
     pub(super) fn ask_if_revocations_end_the_quorum(&mut self, had_quorum: bool) {
-        let Plan { directory, installs, .. } = &self.plan;
+        let Rollout { directory, installs, .. } = &self.rollout;
         let is_removed = |name: &String| installs.iter().any(|install| install.remove.contains(name));
         let gets_new_keys = |name: &String| installs.iter().any(|install| install.board.name == *name) && !is_removed(name);
         let is_cut_off = |card: &Card| card.is_revoked_by(&directory.record) && !gets_new_keys(&card.name);
@@ -51,7 +51,7 @@ impl Planner<'_> {
                 "Without the revoked {lost}, the cluster has no quorum ({}), and Kubernetes stops.",
                 self.voters_down()
             ));
-            self.plan.question = Some("Revoke the keys, and end the quorum?");
+            self.rollout.question = Some("Revoke the keys, and end the quorum?");
         }
     }
 
@@ -59,7 +59,7 @@ impl Planner<'_> {
     pub(super) fn revoke_card(&mut self, name: &str) -> Result<(), Exit> {
         self.revoke_keys(name)?;
         self.keep_a_founder();
-        self.plan.directory.vacant.insert(name.to_owned());
+        self.rollout.directory.vacant.insert(name.to_owned());
         self.note(format!(
             "The card of {name} still holds all data that it has stored, including every Kubernetes Secret. Change:\n  \
              - the Secrets, and the passwords of Bramble's users, whose hashes it has\n  \
@@ -72,7 +72,7 @@ impl Planner<'_> {
 
     /// Lists all keys of the folder `name` as revoked. Saving the directory gives the folder new ones.
     fn revoke_keys(&mut self, name: &str) -> Result<(), Exit> {
-        let record = &mut self.plan.directory.record;
+        let record = &mut self.rollout.directory.record;
         let keys = record.issued.owned_by(name);
         if keys.0.is_empty() {
             return Err(Exit::error(format!(
@@ -82,7 +82,7 @@ impl Planner<'_> {
         }
         record.revoked.merge(&keys);
         self.raise_generation();
-        self.plan.must_reach_all = true;
+        self.rollout.must_reach_all = true;
         self.note(format!("A member refuses the keys of {name} once it has its new folder."));
         Ok(())
     }
@@ -91,7 +91,7 @@ impl Planner<'_> {
     fn revoke_board(&mut self, name: &str) -> Result<(), Exit> {
         if self.roster().boards.iter().all(|board| board.name == name) {
             self.revoke_card(name)?;
-            self.plan.directory.vacant.remove(name);
+            self.rollout.directory.vacant.remove(name);
             self.note(format!(
                 "{name} is the only board. On its new card, run `sudo bramble restore`, and then `bramble cluster sync --ssh` \
                  here. If it still has its card, run this again with --keep."
@@ -115,8 +115,8 @@ impl Planner<'_> {
     fn revoke_copy(&mut self, board: &Board) -> Result<(), Exit> {
         self.check_target(board)?;
         self.revoke_card(&board.name)?;
-        self.plan.directory.vacant.remove(&board.name);
-        self.plan.retry = "run this command again";
+        self.rollout.directory.vacant.remove(&board.name);
+        self.rollout.retry = "run this command again";
         // The others accept both keys until they have their folders, so this board goes first and is never cut off.
         self.install(board);
         self.install_others(std::slice::from_ref(&board.name), &[], OnFailure::Continue);
@@ -125,7 +125,7 @@ impl Planner<'_> {
 
     fn revoke_client(&mut self, name: &str) -> Result<(), Exit> {
         self.revoke_keys(&folder_name(name))?;
-        if self.plan.directory.clients.iter().any(|client| client == name) {
+        if self.rollout.directory.clients.iter().any(|client| client == name) {
             self.note(format!("The folder {} gets a new key. Give it to the application, or delete it.", folder_name(name)));
         }
         self.note(format!("If the user {name} has a password, change it: it works with any other certificate."));

@@ -35,7 +35,7 @@ impl Planner<'_> {
             self.install_others(&joined, &leaving, OnFailure::Continue);
             self.join(&board);
             // A second revocation would hit the keys that the new card may already have.
-            self.plan.retry = "run this command again without --revoke";
+            self.rollout.retry = "run this command again without --revoke";
             return Ok(());
         }
         self.check_target(&board)?;
@@ -44,7 +44,7 @@ impl Planner<'_> {
         if self.is_running(dead) && !is_rerun {
             return Err(refusal(&format!("{dead} is still running, and only a dead member is replaced"), "Stop it first"));
         }
-        if !self.plan.directory.vacant.contains(dead) {
+        if !self.rollout.directory.vacant.contains(dead) {
             self.note(
                 "This revokes no keys. If the old card has valid ones, and may leave your hands, run this again with --revoke.",
             );
@@ -62,28 +62,28 @@ impl Planner<'_> {
             return Err(self.unknown_board(&unknown.name));
         }
         // Only the resulting addresses must be distinct, so boards can swap theirs.
-        let roster = &mut self.plan.directory.record.roster;
+        let roster = &mut self.rollout.directory.record.roster;
         for old in std::mem::take(&mut roster.boards) {
             let addresses = moved.get(&old.name).unwrap_or(&old).addresses.clone();
             roster.push(Board { addresses, ..old }).map_err(Exit::bad_args)?;
         }
         boards
             .iter()
-            .filter(|board| !self.plan.directory.vacant.contains(&board.name))
+            .filter(|board| !self.rollout.directory.vacant.contains(&board.name))
             .try_for_each(|board| self.check_target(board))?;
         self.raise_generation();
-        self.plan.renewed.extend(names(boards));
+        self.rollout.renewed.extend(names(boards));
         self.note("k3s on the boards follows by itself. Afterwards, give all other clients the new endpoints.");
         self.install_others(&[], &[], OnFailure::Stop);
         // A moved board is cut off until it has its folder.
-        self.plan.installs.sort_by_key(|install| moved.get(&install.board.name).is_none());
+        self.rollout.installs.sort_by_key(|install| moved.get(&install.board.name).is_none());
         self.wait_only_for_the_last();
         Ok(())
     }
 
     /// Takes boards out of the roster, and their members out of the cluster. A board that has left the roster can be named again.
     pub(super) fn remove(&mut self, names: &[String]) -> Result<(), Exit> {
-        let directory = &self.plan.directory;
+        let directory = &self.rollout.directory;
         if let Some(unknown) =
             names.iter().find(|name| !(directory.knows_board(name) || Board::is_name(name) && self.is_member(name)))
         {
@@ -110,7 +110,7 @@ impl Planner<'_> {
                 format!("without {}, the other members would have no quorum ({})", names.join(" and "), self.voters_down());
             return Err(refusal(&problem, "Start or remove those boards first"));
         }
-        self.plan.directory.record.roster.boards.retain(|board| !names.contains(&board.name));
+        self.rollout.directory.record.roster.boards.retain(|board| !names.contains(&board.name));
         self.keep_a_founder();
         self.raise_generation();
         if self.roster().boards.len() == 2 {
@@ -131,7 +131,7 @@ impl Planner<'_> {
         let Some(at) = self.roster().boards.iter().position(|board| board.name == dead || is_successor(board)) else {
             return Err(self.unknown_board(dead));
         };
-        let old = self.plan.directory.record.roster.boards.remove(at);
+        let old = self.rollout.directory.record.roster.boards.remove(at);
         // The old board may never have removed the members that it was to replace.
         let mut board = Board { is_founder: false, replaces: old.replaces.clone(), ..successor.cloned().unwrap_or(old) };
         if !board.replaces.iter().any(|name| name == dead) {
@@ -149,7 +149,7 @@ impl Planner<'_> {
 
     /// Makes the first board the founder if there is none. In release 0.3.0, only a founder can bring in a restored store.
     pub(super) fn keep_a_founder(&mut self) {
-        let boards = &mut self.plan.directory.record.roster.boards;
+        let boards = &mut self.rollout.directory.record.roster.boards;
         if !boards.iter().any(|board| board.is_founder) {
             boards[0].is_founder = true;
         }
@@ -157,10 +157,10 @@ impl Planner<'_> {
 
     /// Appends a board. Its name stands for a live member from now on, so no other board may remove that member.
     fn push(&mut self, board: Board) -> Result<(), Exit> {
-        if self.plan.directory.knows_client(&board.name) {
+        if self.rollout.directory.knows_client(&board.name) {
             return Err(Exit::bad_args(format!("{} is the name of a client: give the board another name", board.name)));
         }
-        let roster = &mut self.plan.directory.record.roster;
+        let roster = &mut self.rollout.directory.record.roster;
         for other in &mut roster.boards {
             other.replaces.retain(|dead| *dead != board.name);
         }
@@ -169,22 +169,22 @@ impl Planner<'_> {
 
     /// Gives a new card its certificates and its folder.
     fn join(&mut self, board: &Board) {
-        self.plan.directory.vacant.remove(&board.name);
-        self.plan.renewed.push(board.name.clone());
+        self.rollout.directory.vacant.remove(&board.name);
+        self.rollout.renewed.push(board.name.clone());
         self.install(board).is_new = true;
     }
 
     /// Disables the service of a removed board, unless its card is revoked or another board has its address.
     fn disable(&mut self, board: Board) {
         let name = &board.name;
-        if self.plan.directory.vacant.contains(name) {
+        if self.rollout.directory.vacant.contains(name) {
             return;
         }
         self.note(format!(
             "{name} keeps its store and its keys. Before its card leaves your hands, run `bramble cluster revoke {name} --ssh`."
         ));
         if self.roster().boards.iter().all(|other| !other.addresses.contains(&board.addresses[0])) {
-            self.plan.disabled.push(board);
+            self.rollout.disabled.push(board);
         }
     }
 }

@@ -25,14 +25,14 @@ impl Planner<'_> {
         }
         if existing.is_empty() {
             roster.boards[0].is_founder = true;
-            self.plan.directory.record.roster = roster;
+            self.rollout.directory.record.roster = roster;
         }
         boards.iter().try_for_each(|board| self.check_target(board))?;
         self.install_others(&[], &[], OnFailure::Stop);
         self.choose_founder()?;
         // No cluster can exist yet for a CA that is seconds old.
-        if let Some(first) = self.plan.installs.first_mut() {
-            first.new_cluster |= self.plan.directory.ca.is_none() && !self.survey.is_empty();
+        if let Some(first) = self.rollout.installs.first_mut() {
+            first.new_cluster |= self.rollout.directory.ca.is_none() && !self.survey.is_empty();
         }
         Ok(())
     }
@@ -42,7 +42,7 @@ impl Planner<'_> {
         let Some(seed) = addresses.iter().find_map(|address| self.survey.get(address)?.card()) else {
             return Err(refusal("new-ca has found no board of a cluster", "Name the address of one, and add --ssh"));
         };
-        let directory = &mut self.plan.directory;
+        let directory = &mut self.rollout.directory;
         if directory.ca.is_some() {
             let is_rerun = directory.owns(seed) && !directory.record.revoked.owned_by(FORMER_CA).0.is_empty();
             if !is_rerun {
@@ -62,32 +62,32 @@ impl Planner<'_> {
 
     /// Installs the present folders.
     pub(super) fn sync(&mut self) -> Result<(), Exit> {
-        if self.plan.directory.ca.is_none() {
+        if self.rollout.directory.ca.is_none() {
             if self.cards.is_empty() {
                 return Err(refusal("that board's keys are revoked", "Name another board"));
             }
             self.raise_generation();
         }
-        self.plan.must_reach_all = true;
+        self.rollout.must_reach_all = true;
         self.install_everywhere(OnFailure::Continue)
     }
 
     /// Issues new certificates for all boards and clients.
     pub(super) fn renew(&mut self) -> Result<(), Exit> {
-        let clients: Vec<String> = self.plan.directory.clients.iter().map(|name| folder_name(name)).collect();
+        let clients: Vec<String> = self.rollout.directory.clients.iter().map(|name| folder_name(name)).collect();
         if !clients.is_empty() {
             self.note(format!("Give each application its folder again: {}.", clients.join(", ")));
         }
-        self.plan.renewed = self.roster().boards.iter().map(|board| board.name.clone()).chain(clients).collect();
+        self.rollout.renewed = self.roster().boards.iter().map(|board| board.name.clone()).chain(clients).collect();
         self.install_everywhere(OnFailure::Stop)
     }
 
     fn install_everywhere(&mut self, on_failure: OnFailure) -> Result<(), Exit> {
         self.check_some_are_reachable(&[])?;
         // An interrupted revocation may have left its member.
-        let revoked: Vec<String> = self.plan.directory.vacant.iter().filter(|name| self.is_member(name)).cloned().collect();
+        let revoked: Vec<String> = self.rollout.directory.vacant.iter().filter(|name| self.is_member(name)).cloned().collect();
         self.install_others(&revoked, &revoked, on_failure);
-        if !self.cards.is_empty() && (self.plan.question.is_some() || !self.has_quorum()) {
+        if !self.cards.is_empty() && (self.rollout.question.is_some() || !self.has_quorum()) {
             self.wait_only_for_the_last();
         }
         self.choose_founder()
@@ -97,17 +97,17 @@ impl Planner<'_> {
     fn choose_founder(&mut self) -> Result<(), Exit> {
         let keys = |board: &Board| match self.machine(board)? {
             Machine::Standalone { keys } => Some(*keys),
-            Machine::Installed(card) => (!self.plan.directory.owns(card)).then_some(None),
+            Machine::Installed(card) => (!self.rollout.directory.owns(card)).then_some(None),
             Machine::Unreachable(_) => None,
         };
-        let Some(counts) = self.plan.installs.iter().map(|install| keys(&install.board)).collect::<Option<Vec<_>>>() else {
+        let Some(counts) = self.rollout.installs.iter().map(|install| keys(&install.board)).collect::<Option<Vec<_>>>() else {
             return Ok(());
         };
         let holders: Vec<(usize, u64)> =
             counts.iter().enumerate().filter_map(|(at, keys)| Some((at, keys.filter(|keys| *keys > 0)?))).collect();
         if holders.len() > 1 {
             let list: Vec<String> =
-                holders.iter().map(|(at, keys)| format!("{} has {keys} keys", self.plan.installs[*at].board.name)).collect();
+                holders.iter().map(|(at, keys)| format!("{} has {keys} keys", self.rollout.installs[*at].board.name)).collect();
             return Err(refusal(
                 &format!("several boards have data: {}", list.join(", ")),
                 "Run this without --ssh, and install first on the board whose data is to stay. The others ask before they give up theirs",
@@ -117,15 +117,15 @@ impl Planner<'_> {
         let Some(at) = holders.first().map(|(at, _)| *at).or_else(|| counts.iter().position(Option::is_none)) else {
             return Ok(());
         };
-        self.plan.installs[..=at].rotate_right(1);
-        if holders.is_empty() && self.plan.directory.ca.is_some() {
+        self.rollout.installs[..=at].rotate_right(1);
+        if holders.is_empty() && self.rollout.directory.ca.is_some() {
             return Ok(());
         }
-        let name = self.plan.installs[0].board.name.clone();
-        for board in &mut self.plan.directory.record.roster.boards {
+        let name = self.rollout.installs[0].board.name.clone();
+        for board in &mut self.rollout.directory.record.roster.boards {
             board.is_founder = board.name == name;
         }
-        self.plan.installs[0].on_failure = OnFailure::Stop;
+        self.rollout.installs[0].on_failure = OnFailure::Stop;
         self.note(format!("{name} founds the cluster with its data."));
         Ok(())
     }

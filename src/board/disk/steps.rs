@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use super::place::Place;
-use super::plan::{Step, holds_data, is_copy};
+use super::plan::{DiskAction, holds_data, is_copy};
 use crate::backup::{Attachments, Staging};
 use crate::board::machine::folder;
 use crate::board::machine::service::Service;
@@ -21,24 +21,24 @@ use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
 
 /// Puts the chosen store into `place`, and leaves the `present` one, in `from`, as it is.
-pub fn fill(place: &Place, step: Step, from: &DataDir, present: &Store, disk: &Store) -> Result<(), Exit> {
+pub fn fill(place: &Place, step: DiskAction, from: &DataDir, present: &Store, disk: &Store) -> Result<(), Exit> {
     let to = DataDir::at(&place.dir);
     place.create()?;
     folder::remove(&to.moved_link())?;
     match step {
-        Step::Move => {
+        DiskAction::Move => {
             move_aside(&to.root, disk)?;
             copy(from, &to, present)?;
         }
-        Step::AwaitRestore => store::block_empty_start(&to.root)?,
+        DiskAction::AwaitRestore => store::block_empty_start(&to.root)?,
         // The marker makes the next start skip past the recorded revision.
-        Step::AdoptInstead if disk.intact().is_some_and(|store| store.is_alone()) => {
+        DiskAction::AdoptInstead if disk.intact().is_some_and(|store| store.is_alone()) => {
             if let Some(store) = present.intact() {
                 record_restore(&to.root, store.revision);
             }
             to.set(Marker::Restored)?;
         }
-        Step::Adopt | Step::AdoptInstead => {}
+        DiskAction::Adopt | DiskAction::AdoptInstead => {}
     }
     place.give_to_service()
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::arguments::Request;
+use super::arguments::RestoreArgs;
 use super::histories::{Found, Histories, is_related};
 use super::present::Present;
 use super::source::{Checked, Reader};
@@ -24,7 +24,7 @@ use crate::terminal::progress::{with_elapsed, with_progress};
 const EXAMPLE_AGE: &str = "10m";
 
 /// A restore that has been checked, but not started.
-pub struct Plan {
+pub struct Candidate {
     /// `None` for the salvage of the present store, which is taken once the service has stopped.
     pub backup: Option<Checked>,
     /// Whether that salvage starts from the store's last backup.
@@ -39,31 +39,31 @@ pub struct Plan {
     lines: Vec<String>,
 }
 
-impl Plan {
+impl Candidate {
     /// Chooses and checks the state. Returns `None`, after saying so, if the present store is intact and the newest state.
     pub fn make(
         source: &Source,
         timeline: Result<Option<Timeline>, Fault>,
         present: &Present,
         ledger: &Ledger,
-        request: &Request,
+        request: &RestoreArgs,
         service: &Service,
         reader: &Reader,
-    ) -> Result<Option<Plan>, Exit> {
+    ) -> Result<Option<Candidate>, Exit> {
         match source {
             Source::Scheduled(_) => {
                 let timeline = timeline.map_err(|fault| Exit::error(format!("{fault}{}", salvage_hint(present, service))))?;
                 let timeline = &timeline.expect("a destination has a timeline");
-                Plan::newest(Histories { timeline, present, ledger, config: &service.config, reader }, request, service)
+                Candidate::newest(Histories { timeline, present, ledger, config: &service.config, reader }, request, service)
             }
             Source::File(destination, name) => {
                 // Without `--at`, the neighbours only add information, so a destination that cannot be listed is no obstacle.
                 let timeline = if request.at.is_some() { timeline? } else { timeline.unwrap_or_default() };
                 let timeline = timeline.unwrap_or_else(|| Timeline { destination: destination.clone(), chains: Vec::new() });
-                Plan::file(&timeline, name, request.moment(), present, service, reader).map(Some)
+                Candidate::file(&timeline, name, request.moment(), present, service, reader).map(Some)
             }
-            Source::Store(dir) if *dir == service.config.data_dir => Plan::present_store(present, service),
-            Source::Store(dir) => Plan::other_store(dir, reader).map(Some),
+            Source::Store(dir) if *dir == service.config.data_dir => Candidate::present_store(present, service),
+            Source::Store(dir) => Candidate::other_store(dir, reader).map(Some),
             Source::Stream(path) => Err(Exit::error(format!("the name of {path:?} is not UTF-8: rename the file"))),
         }
     }
@@ -79,14 +79,14 @@ impl Plan {
         }
     }
 
-    fn newest(histories: Histories<'_>, request: &Request, service: &Service) -> Result<Option<Plan>, Exit> {
+    fn newest(histories: Histories<'_>, request: &RestoreArgs, service: &Service) -> Result<Option<Candidate>, Exit> {
         let Timeline { destination, chains } = histories.timeline;
-        let plan = match histories.search(request)? {
+        let candidate = match histories.search(request)? {
             Found::Backup(file, checked) => {
                 let location = destination.locate(&file.name);
-                Some(Plan { file: Some(file), ..Plan::of_backup(*checked, &location, request.moment()) })
+                Some(Candidate { file: Some(file), ..Candidate::of_backup(*checked, &location, request.moment()) })
             }
-            Found::Store => Plan::present_store(histories.present, service)?,
+            Found::Store => Candidate::present_store(histories.present, service)?,
             Found::Nothing => {
                 for line in histories.alternatives(None, request) {
                     println_escaped!("{line}");
@@ -94,17 +94,17 @@ impl Plan {
                 return Err(no_backup(destination, histories.present, request));
             }
         };
-        let Some(mut plan) = plan else {
+        let Some(mut candidate) = candidate else {
             for line in histories.alternatives(None, request) {
                 println_escaped!("{line}");
             }
             suggest_going_back(histories, request);
             return Ok(None);
         };
-        let chosen = plan.file.as_ref();
-        plan.listed = chains.iter().filter(|chain| is_related(&chain.full, chosen, &service.config)).map(dated).collect();
-        plan.lines.extend(histories.alternatives(chosen, request));
-        Ok(Some(plan))
+        let chosen = candidate.file.as_ref();
+        candidate.listed = chains.iter().filter(|chain| is_related(&chain.full, chosen, &service.config)).map(dated).collect();
+        candidate.lines.extend(histories.alternatives(chosen, request));
+        Ok(Some(candidate))
     }
 
     fn file(
@@ -114,7 +114,7 @@ impl Plan {
         present: &Present,
         service: &Service,
         reader: &Reader,
-    ) -> Result<Plan, Exit> {
+    ) -> Result<Candidate, Exit> {
         let Timeline { destination, chains } = timeline;
         let location = destination.locate(name);
         let chain = chains.iter().find(|chain| chain.full.name == name);
@@ -133,22 +133,23 @@ impl Plan {
         let entry = chain.map(|chain| &chain.full);
         let modified = || crate::host::modified_time(&destination.local_path(name)?).ok();
         let time = checked.time.or(entry.and_then(|file| file.time)).or_else(modified);
-        let mut plan = Plan { file: entry.cloned(), ..Plan::of_backup(Checked { time, ..checked }, &location, at) };
+        let mut candidate =
+            Candidate { file: entry.cloned(), ..Candidate::of_backup(Checked { time, ..checked }, &location, at) };
         // Any neighbour may be from this board under another name, but a stranger must not push the revision past the limit.
         let counts = |chain: &&Chain| {
             is_related(&chain.full, entry, &service.config) || chain.highest_revision() < REVISION_LIMIT_32_BIT / 2
         };
-        plan.listed = chains.iter().filter(counts).map(dated).collect();
+        candidate.listed = chains.iter().filter(counts).map(dated).collect();
         if let Some(end) = chain.map(|chain| chain.end(Stop::End).revision).filter(|end| at.is_none() && *end > revision) {
-            plan.lines.push(format!("Note: this backup's log has later writes. To restore them too, add --at {end}"));
+            candidate.lines.push(format!("Note: this backup's log has later writes. To restore them too, add --at {end}"));
         }
         if matches!(present, Present::Corrupt { contents, .. } if contents.revision > revision) {
-            plan.lines.push("Note: a salvage of the present store is newer. To use it, name no file.".into());
+            candidate.lines.push("Note: a salvage of the present store is newer. To use it, name no file.".into());
         }
-        Ok(plan)
+        Ok(candidate)
     }
 
-    fn other_store(dir: &Path, reader: &Reader) -> Result<Plan, Exit> {
+    fn other_store(dir: &Path, reader: &Reader) -> Result<Candidate, Exit> {
         let state = with_elapsed("Reading the store", || MemberState::read(dir, None, &reader.scratch))?;
         let contents = Contents { revision: state.revision, keys: state.keys };
         let mut lines = vec![format!("Restoring: the store in {}, {}", dir.display(), describe(contents))];
@@ -159,10 +160,10 @@ impl Plan {
         checked.backup.attachments = Attachments::load(&DataDir::find(dir).carried_files()).unwrap_or_default();
         let db = DataDir::find(dir).db;
         let state = DatedRevision::of_checkpoint(contents.revision, &db, checked.lease_renewal);
-        Ok(Plan { backup: Some(checked), rolls_forward: false, state, file: None, listed: Vec::new(), lines })
+        Ok(Candidate { backup: Some(checked), rolls_forward: false, state, file: None, listed: Vec::new(), lines })
     }
 
-    fn present_store(present: &Present, service: &Service) -> Result<Option<Plan>, Exit> {
+    fn present_store(present: &Present, service: &Service) -> Result<Option<Candidate>, Exit> {
         let (contents, losses) = match present {
             Present::Corrupt { contents, losses, .. } | Present::RolledForward { contents, losses } => {
                 (*contents, if losses.is_empty() { vec!["nothing".to_owned()] } else { losses.clone() })
@@ -176,7 +177,7 @@ impl Plan {
         let origin = if rolls_forward { "the last backup and the present store's WAL" } else { "a salvage of the present store" };
         let mut lines = vec![format!("Restoring: {origin}, {}", describe(contents))];
         lines.extend(losses.iter().map(|loss| format!("Lost: {loss}")));
-        Ok(Some(Plan {
+        Ok(Some(Candidate {
             backup: None,
             rolls_forward,
             state: DatedRevision::new(contents.revision, &[]),
@@ -186,7 +187,7 @@ impl Plan {
         }))
     }
 
-    fn of_backup(checked: Checked, location: &str, at: Option<At>) -> Plan {
+    fn of_backup(checked: Checked, location: &str, at: Option<At>) -> Candidate {
         let time = checked.time;
         let log = if checked.pieces > 0 { " and its log" } else { "" };
         let mut lines = vec![
@@ -196,7 +197,7 @@ impl Plan {
         lines.extend(at.and_then(|at| at.describe_miss(time)));
         lines.extend(checked.backup.warnings.iter().map(|warning| format!("Warning: {warning}")));
         let state = DatedRevision::new(checked.contents.revision, &[unix_time(time), checked.lease_renewal]);
-        Plan { backup: Some(checked), rolls_forward: false, state, file: None, listed: Vec::new(), lines }
+        Candidate { backup: Some(checked), rolls_forward: false, state, file: None, listed: Vec::new(), lines }
     }
 }
 
@@ -205,7 +206,7 @@ fn dated(chain: &Chain) -> DatedRevision {
 }
 
 /// Prints the ways to undo a mistake. `--at` is among them if a log reaches back far enough for it.
-fn suggest_going_back(histories: Histories<'_>, request: &Request) {
+fn suggest_going_back(histories: Histories<'_>, request: &RestoreArgs) {
     println_lossy!("To bring deleted Kubernetes objects back, start with: sudo bramble registry deleted");
     let selection = Selection { at: EXAMPLE_AGE.parse().ok(), ..request.to_selection() };
     if matches!(histories.timeline.choose(&selection, &histories.asker()), Answer::Chosen(choice) if choice.replays[0].0.piece_count() > 0)
@@ -243,7 +244,7 @@ fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<(),
     Ok(())
 }
 
-fn no_backup(destination: &Destination, present: &Present, request: &Request) -> Exit {
+fn no_backup(destination: &Destination, present: &Present, request: &RestoreArgs) -> Exit {
     report_present(present);
     let selection =
         Some(request.selection()).filter(|flags| !flags.is_empty()).map_or(String::new(), |flags| format!(" for{flags}"));

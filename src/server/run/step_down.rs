@@ -11,7 +11,7 @@ use crate::server::shared::Shared;
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Handover {
+pub(super) struct StepDown {
     /// The oldest outstanding persist.
     oldest: Unchanged<PersistSeq>,
 }
@@ -23,7 +23,7 @@ pub(super) struct Steps {
     pub fails_requests: bool,
 }
 
-impl Handover {
+impl StepDown {
     pub fn tick(&mut self, now: Duration, core: &Core, shared: &Shared) -> Steps {
         let is_stuck = self.oldest.observe(core.oldest_outstanding(), now, STUCK_AFTER);
         // A membership change is not applied ahead.
