@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use super::settings::Settings;
-use super::unchanged::Unchanged;
 use crate::config::OnCorruption;
 use crate::server::availability::Absence;
 use crate::server::message::Job;
 use crate::server::repair_log::is_recent;
+use crate::server::run::settings::Settings;
+use crate::server::run::unchanged::Unchanged;
 use crate::server::shared::Shared;
 
 /// How long the member must have been stuck. Deleting the damaged files, or a Raft snapshot, may help meanwhile.
@@ -22,7 +22,7 @@ const MARGIN_BYTES: u64 = 32 << 20;
 const MAX_RECENT_REPAIRS: usize = 1;
 
 #[derive(Default)]
-pub(super) struct Reclaim {
+pub(in crate::server::run) struct Reclaim {
     has_discarded_damaged: bool,
     /// The applied index at which only a new checkpoint could help.
     stuck: Unchanged<u64>,

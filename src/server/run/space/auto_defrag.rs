@@ -6,10 +6,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::checkpoints::Checkpoints;
 use crate::server::health::DefragPhase::{self, Announced, Idle, Running};
 use crate::server::io::Io;
 use crate::server::message::Job;
+use crate::server::run::checkpoints::Checkpoints;
 use crate::server::shared::Shared;
 
 /// Fewest free bytes in the file that are worth a rewrite.
@@ -43,7 +43,7 @@ struct Facts {
 
 /// The schedule of automatic defragmentations.
 #[derive(Default)]
-pub(super) struct AutoDefrag {
+pub(in crate::server::run) struct AutoDefrag {
     phase: DefragPhase,
     announced_at: Duration,
     wasteful_since: Option<Duration>,

@@ -10,10 +10,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::contacts::Contacts;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType};
 use crate::raft::{Core, MemberId};
+use crate::server::run::contacts::Contacts;
 use crate::server::shared::Shared;
 use crate::server::state::command::Command;
 
@@ -24,7 +24,7 @@ const OTHERS_DELAY: Duration = Duration::from_secs(6);
 
 /// Tracks the NOSPACE alarms, by the member that raised each.
 #[derive(Default)]
-pub(super) struct Disarm {
+pub(in crate::server::run) struct Disarm {
     alarms: BTreeMap<MemberId, Tracked>,
 }
 

@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(120);
 
 /// The schedule of these compactions. Only the leader acts on it.
 #[derive(Default)]
-pub(super) struct Rescue {
+pub(in crate::server::run) struct Rescue {
     /// While the store is full: when to compact next, and the last compacted revision that was seen or proposed.
     pending: Option<(Duration, i64)>,
 }

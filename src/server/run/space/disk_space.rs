@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::contacts::Contacts;
 use crate::raft::{Core, MemberId};
+use crate::server::run::contacts::Contacts;
 
 /// How often this member checks its disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const URGENT_TRANSFER_RETRY: Duration = Duration::from_secs(20);
 const MAX_TRANSFER_LAG: u64 = 1000;
 
 #[derive(Default)]
-pub(super) struct DiskSpace {
+pub(in crate::server::run) struct DiskSpace {
     /// Members that reported a full disk, and when each report expires.
     full_peers: BTreeMap<MemberId, Duration>,
     /// Since when this member's disk has been full.
