@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::plan::{self, Activation, BackupFacts, DEFAULT_DIR};
+use super::plan::{self, Activation, BackupFacts};
 use super::settings::BackupSettings;
 use super::{carried, directory};
 use crate::backup::{Destination, Placement, request_backup, requests_per_month};
 use crate::board::machine::access;
 use crate::board::machine::mounts::Mounts;
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::{Service, Unit};
 use crate::config::server_config::server_config;
 use crate::terminal::Exit;
@@ -46,7 +47,7 @@ impl Change {
 
     /// Inspects the running member and its cluster.
     pub fn plan(&self, service: &Service) -> Result<Activation, Exit> {
-        let lacks_user = self.new_dir().is_some_and(|dir| dir != Path::new(DEFAULT_DIR)) && access::find_user()?.is_none();
+        let lacks_user = self.new_dir().is_some_and(|dir| dir != Path::new(DEFAULT_BACKUP_DIR)) && access::find_user()?.is_none();
         let is_in_force = !lacks_user && self.settings.are_in_force(service)?;
         let facts = BackupFacts {
             is_in_force,
@@ -93,7 +94,7 @@ impl Change {
 
     fn report(&self, service: &Service) {
         let Some(destination) = &self.destination else {
-            return println_lossy!("Scheduled backups are off. To turn them on again: sudo bramble backup {DEFAULT_DIR}");
+            return println_lossy!("Scheduled backups are off. To turn them on again: sudo bramble backup {DEFAULT_BACKUP_DIR}");
         };
         println_escaped!("Scheduled backups now go to {destination}.");
         let config =

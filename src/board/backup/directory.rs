@@ -5,10 +5,11 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use super::plan::{DEFAULT_DIR, MOUNT_PARENTS};
+use super::plan::MOUNT_PARENTS;
 use crate::backup::{BackupFile, Destination, SUBDIRECTORY, log_name};
 use crate::board::machine::access::{self, UNUSABLE, check_value};
 use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::config::Config;
 use crate::error::Fault;
 use crate::host::{Disk as _, OsDisk, Owner, retry_as_owner};
@@ -18,8 +19,8 @@ use crate::terminal::Exit;
 /// The absolute path of `given`, or of a subdirectory of it, for the backups of the service with `config`. It may not exist yet.
 pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf, Exit> {
     let path = resolve(given)?;
-    if fs::canonicalize(DEFAULT_DIR).is_ok_and(|default| path == default) {
-        return Ok(DEFAULT_DIR.into());
+    if fs::canonicalize(DEFAULT_BACKUP_DIR).is_ok_and(|default| path == default) {
+        return Ok(DEFAULT_BACKUP_DIR.into());
     }
     let own = config.wal_dir.iter().chain([&config.data_dir]).filter_map(|dir| fs::canonicalize(dir).ok());
     if let Some(dir) = own.chain(UNUSABLE.map(PathBuf::from)).find(|dir| path.starts_with(dir)) {
@@ -37,7 +38,7 @@ pub fn is_unmounted(dir: &Path, mounts: &Mounts) -> bool {
 
 /// Creates `dir` if it is missing, and gives it to the service's user. `members` are the names that this board has had.
 pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<(), Exit> {
-    if dir == Path::new(DEFAULT_DIR) {
+    if dir == Path::new(DEFAULT_BACKUP_DIR) {
         return Ok(());
     }
     let is_share = mounts.above(dir).any(Mount::is_remote);
@@ -73,7 +74,7 @@ pub fn remove_empty(dir: &Path) {
 /// Sentences for the error of a backup to `dir`, if the directory does not belong to the service's user.
 pub fn ownership_advice(dir: &Path) -> Option<String> {
     let owner = access::find_user().ok()??;
-    (dir != Path::new(DEFAULT_DIR) && Owner::of(dir)?.user != owner.user).then(|| advice(dir, owner))
+    (dir != Path::new(DEFAULT_BACKUP_DIR) && Owner::of(dir)?.user != owner.user).then(|| advice(dir, owner))
 }
 
 fn advice(dir: &Path, owner: Owner) -> String {

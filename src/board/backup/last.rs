@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use super::carried;
-use super::plan::DEFAULT_DIR;
 use crate::backup::{
     BackupFile, Compression, Destination, Encoding, Ledger, Recipient, SnapshotWriter, Target, next_sequence, read_includes,
     save, scratch_dir,
 };
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::Service;
 use crate::board::machine::store::Store;
 use crate::host::system_time;
@@ -35,7 +35,7 @@ pub fn save_stopped(dir: &Path) -> Result<(), Exit> {
     let recipients = service.variable("ETCD_BACKUP_RECIPIENT").into_iter().flat_map(|list| list.split(',')).map(str::parse);
     let recipients: Vec<Recipient> = recipients.collect::<Result<_, String>>().map_err(Exit::error)?;
 
-    let mut earlier = Destination::Directory(DEFAULT_DIR.into()).backups().unwrap_or_default();
+    let mut earlier = Destination::Directory(DEFAULT_BACKUP_DIR.into()).backups().unwrap_or_default();
     earlier.retain(|backup| backup.is_of(&config.name));
     let sequence = next_sequence(earlier.last().filter(|backup| Ledger::load(&dirs.member).has(backup)), &earlier);
     let path = dir.join(BackupFile::new(&config.name, sequence, system_time(), store.stats.current, !recipients.is_empty()).name);

@@ -25,6 +25,7 @@ mod settings;
 use std::ffi::OsString;
 use std::path::Path;
 
+use super::machine::paths::DEFAULT_BACKUP_DIR;
 use super::machine::service::Service;
 use crate::backup::{Destination, Recipient, check_recipients};
 use crate::config::lossless;
@@ -35,7 +36,6 @@ pub use carried::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD, follow
 pub use change::warn_of_shared_device;
 pub use discard::move_backups_aside;
 pub use last::save_stopped;
-pub use plan::DEFAULT_DIR;
 pub use resume::{Resumption, has_default_backups, resume_on_new_card, take_over};
 
 /// The arguments of the command.
@@ -124,7 +124,7 @@ pub fn installed_destination(service: &Service) -> Option<Destination> {
 
 /// The destination that readers use by default. Backups may have been turned off after the last one.
 pub fn readable_destination(service: &Service) -> Destination {
-    installed_destination(service).unwrap_or_else(|| Destination::Directory(DEFAULT_DIR.into()))
+    installed_destination(service).unwrap_or_else(|| Destination::Directory(DEFAULT_BACKUP_DIR.into()))
 }
 
 /// The variables for a URL on the command line: the caller's, and the service's if the caller has no keys.
@@ -160,6 +160,6 @@ fn open_running(consent: Consent) -> Result<Service, Exit> {
 }
 
 fn current_destination(service: &Service) -> Result<Destination, Exit> {
-    let how = format!("name a disk or a bucket, or run `sudo bramble backup {DEFAULT_DIR}`");
+    let how = format!("name a disk or a bucket, or run `sudo bramble backup {DEFAULT_BACKUP_DIR}`");
     installed_destination(service).ok_or_else(|| Exit::error(format!("backups are off. To turn them on, {how}")))
 }

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use crate::backup::Destination;
 use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::pending_file::parent;
 
-/// The unit's `ETCD_BACKUP_DEFAULT_DIR`, which systemd creates.
-pub const DEFAULT_DIR: &str = "/var/lib/bramble-backups";
 /// Where disks are mounted. The unit lets the service write below them.
 pub const MOUNT_PARENTS: [&str; 2] = ["/mnt", "/media"];
 
@@ -70,7 +69,7 @@ pub fn check_destination(text: &str, is_dir: bool) -> Result<(), String> {
 /// How often changes are sent to `destination`. A bucket charges for each request, and a log on the card would only wear it.
 pub fn log_interval(destination: &Destination) -> Option<Duration> {
     match destination {
-        Destination::Directory(dir) if dir == Path::new(DEFAULT_DIR) => None,
+        Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR) => None,
         Destination::Directory(_) => Some(Duration::from_secs(10)),
         Destination::Bucket(_) => Some(Duration::from_secs(60)),
     }
@@ -87,7 +86,8 @@ pub fn writable_path(dir: &Path, mounts: &Mounts) -> Result<Option<PathBuf>, Str
             point.display()
         )
     };
-    if let Some(writable) = MOUNT_PARENTS.iter().chain(&["/var/backups", DEFAULT_DIR]).find(|writable| dir.starts_with(writable))
+    if let Some(writable) =
+        MOUNT_PARENTS.iter().chain(&["/var/backups", DEFAULT_BACKUP_DIR]).find(|writable| dir.starts_with(writable))
     {
         return outermost.filter(|share| share.point == Path::new(writable)).map_or(Ok(None), |share| Err(refusal(share)));
     }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use super::change::Change;
-use super::plan::{DEFAULT_DIR, MOUNT_PARENTS};
+use super::plan::MOUNT_PARENTS;
 use super::settings;
 use crate::backup::{BackupFile, Destination, Recipient, SUBDIRECTORY};
 use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::Service;
 use crate::escape::shell_word;
 use crate::terminal::Exit;
@@ -43,7 +44,7 @@ impl Resumption {
             return Resumption::Impossible(Some("they were encrypted, so they need --recipient".into()));
         }
         match Change::to(service, destination.clone(), recipients, vec![service.config.name.clone(), backup.member.clone()]) {
-            Ok(Change { destination: Some(Destination::Directory(dir)), .. }) if dir == Path::new(DEFAULT_DIR) => {
+            Ok(Change { destination: Some(Destination::Directory(dir)), .. }) if dir == Path::new(DEFAULT_BACKUP_DIR) => {
                 Resumption::Impossible(None)
             }
             Ok(change) => Resumption::Possible(Box::new(change)),

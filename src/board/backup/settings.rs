@@ -12,6 +12,7 @@ use crate::backup::Destination;
 use crate::board::machine::access::{check_value, unit_text};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
+use crate::board::machine::paths::{BACKUP_DROP_IN, BACKUP_VARIABLES, TRIAL_DROP_IN, TRIAL_VARIABLES};
 use crate::board::machine::service::{Restart, Service};
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
@@ -24,11 +25,8 @@ struct SettingsFiles {
     variables: &'static str,
 }
 
-const KEPT: SettingsFiles =
-    SettingsFiles { drop_in: "/etc/systemd/system/bramble.service.d/backup.conf", variables: "/etc/bramble-backup/backup.env" };
-/// systemd applies drop-ins in the order of their names, so this one comes second.
-const TRIAL: SettingsFiles =
-    SettingsFiles { drop_in: "/run/systemd/system/bramble.service.d/backup.trial.conf", variables: "/run/bramble-backup.env" };
+const KEPT: SettingsFiles = SettingsFiles { drop_in: BACKUP_DROP_IN, variables: BACKUP_VARIABLES };
+const TRIAL: SettingsFiles = SettingsFiles { drop_in: TRIAL_DROP_IN, variables: TRIAL_VARIABLES };
 
 const NOTICE: &str = "# Written by `bramble backup`, which overwrites changes.";
 /// Variables that are always assigned, so that no value of an earlier destination stays in force.

@@ -8,7 +8,8 @@ use crate::backup::chown_tree;
 use crate::board::machine::access::{self, UNUSABLE, check_value, unit_text};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::{Mount, Mounts};
-use crate::board::machine::service::{DEFAULT_DATA_DIR, DISK_VARIABLES, Service};
+use crate::board::machine::paths::{DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN};
+use crate::board::machine::service::Service;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::escape::shell_word;
@@ -17,8 +18,6 @@ use crate::terminal::Exit;
 
 /// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
 const SUBDIRECTORY: &str = "bramble-store";
-const DROP_IN: &str = "/etc/systemd/system/bramble.service.d/disk.conf";
-const LAZYTIME_DROP_IN: &str = "/etc/systemd/system/bramble-lazytime.service.d/disk.conf";
 const NOTICE: &str = "# Written by `bramble disk`, which overwrites changes.";
 /// File systems without owners, or without renames that survive a power cut.
 const UNSUITABLE: [&str; 6] = ["vfat", "msdos", "exfat", "ntfs", "ntfs3", "fuseblk"];
@@ -109,7 +108,7 @@ impl Place {
                  ExecStartPre=test -d ${{ETCD_DATA_DIR}}\n"
             );
         }
-        for (drop_in, text) in [(LAZYTIME_DROP_IN, unit), (DROP_IN, settings)] {
+        for (drop_in, text) in [(LAZYTIME_DROP_IN, unit), (DISK_DROP_IN, settings)] {
             folder::create_dir(parent(Path::new(drop_in)), 0o755)?;
             folder::write(Path::new(drop_in), &text)?;
         }

@@ -29,10 +29,6 @@ pub const CREATED: &str = "created";
 
 /// The installed copy of a board's folder. The service's dynamic user can read all of it but the keys.
 pub const INSTALLED: &str = crate::config::CLUSTER_DIR;
-/// The installed copy of a folder's `cluster.conf`, the systemd drop-in.
-pub const DROP_IN: &str = "/etc/systemd/system/bramble.service.d/cluster.conf";
-/// Settings for the one start that founds the cluster. A reboot removes the file.
-pub const FOUNDING_SETTINGS: &str = "/run/bramble-cluster.env";
 
 /// Largest file that is read, in bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;

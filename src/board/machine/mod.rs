@@ -1,6 +1,7 @@
 //! This board's files, disks, services and store.
 //!
 //! ```text
+//! paths.rs   the files that commands write
 //! folder.rs  the names in a board's folder, and atomic writes
 //! mounts.rs  the mounted file systems
 //! access.rs  the service's user, and its access to other disks
@@ -11,5 +12,6 @@
 pub mod access;
 pub mod folder;
 pub mod mounts;
+pub mod paths;
 pub mod service;
 pub mod store;

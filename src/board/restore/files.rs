@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use super::journal::{self, OTHER_FILES};
+use super::journal;
 use crate::backup::{Attachment, Attachments};
 use crate::board::backup::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD};
 use crate::board::k3s::model::datastore::Datastore;
@@ -16,6 +16,7 @@ use crate::board::k3s::model::installation::{EXTRACTED_DIRS, Installation, Role,
 use crate::board::k3s::model::record::{self, K3sRecord};
 use crate::board::k3s::model::token::{Fit, Tokens};
 use crate::board::machine::folder;
+use crate::board::machine::paths::OTHER_FILES;
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::{METRICS, Tuning};
 use crate::error::Fault;

@@ -15,19 +15,10 @@ use std::path::Path;
 use super::arguments::RestoreArgs;
 use crate::backup::{BackupFile, Source};
 use crate::board::machine::folder;
+use crate::board::machine::paths::{RESTORE_BACKUP, RESTORE_COMMAND, RESTORE_DIR, RESTORE_REVISION, RESTORE_UNFINISHED, SALVAGE};
 use crate::pending_file::sync_dir;
 use crate::server::DatedRevision;
 use crate::terminal::Exit;
-
-const DIR: &str = "/var/lib/bramble-restore";
-const REVISION: &str = "/var/lib/bramble-restore/revision";
-const UNFINISHED: &str = "/var/lib/bramble-restore/unfinished";
-const BACKUP: &str = "/var/lib/bramble-restore/backup";
-const COMMAND: &str = "/var/lib/bramble-restore/command";
-/// The salvage, which is saved before its store is moved aside.
-pub const SALVAGE: &str = "/var/lib/bramble-restore/salvage.db";
-/// The directory for carried files that have no known place.
-pub const OTHER_FILES: &str = "/var/lib/bramble-restore/files";
 
 /// The record of the last restore.
 pub struct LastRestore {
@@ -39,8 +30,8 @@ pub struct LastRestore {
 impl LastRestore {
     /// Reads the record. A damaged one counts as none, because the card may be failing.
     pub fn read() -> LastRestore {
-        let last = DatedRevision::read(Path::new(REVISION));
-        LastRestore { last: last.unwrap_or_default(), unfinished: last.and(fs::read_to_string(UNFINISHED).ok()) }
+        let last = DatedRevision::read(Path::new(RESTORE_REVISION));
+        LastRestore { last: last.unwrap_or_default(), unfinished: last.and(fs::read_to_string(RESTORE_UNFINISHED).ok()) }
     }
 
     /// Whether a store at `revision` is the result of an interrupted restore from `source`. After a reboot, it may hold new
@@ -57,25 +48,25 @@ impl LastRestore {
 
 /// Creates the directory of the journal.
 pub fn create() -> Result<(), Exit> {
-    folder::create_dir(Path::new(DIR), 0o700)
+    folder::create_dir(Path::new(RESTORE_DIR), 0o700)
 }
 
 /// Records a restore that is about to replace the store. `revision` must exceed that of the old store.
 pub fn begin(source: &Source, request: &RestoreArgs, file: Option<&BackupFile>, revision: i64) -> Result<(), Exit> {
-    folder::write(Path::new(REVISION), &format!("{revision}\n"))?;
-    folder::write(Path::new(BACKUP), file.map_or("", |file| &file.name))?;
-    folder::write(Path::new(COMMAND), &(request.command() + if request.consent.yes { " --yes" } else { "" }))?;
-    folder::write(Path::new(UNFINISHED), &label(source, request))
+    folder::write(Path::new(RESTORE_REVISION), &format!("{revision}\n"))?;
+    folder::write(Path::new(RESTORE_BACKUP), file.map_or("", |file| &file.name))?;
+    folder::write(Path::new(RESTORE_COMMAND), &(request.command() + if request.consent.yes { " --yes" } else { "" }))?;
+    folder::write(Path::new(RESTORE_UNFINISHED), &label(source, request))
 }
 
 /// The command that finishes an interrupted restore. Only root can read it.
 pub fn unfinished_command() -> Option<String> {
-    fs::read_to_string(COMMAND).ok().filter(|_| Path::new(UNFINISHED).exists())
+    fs::read_to_string(RESTORE_COMMAND).ok().filter(|_| Path::new(RESTORE_UNFINISHED).exists())
 }
 
 /// The scheduled backup that the last restore has chosen.
 pub fn restored_file() -> Option<BackupFile> {
-    BackupFile::parse(&fs::read_to_string(BACKUP).ok()?, 0)
+    BackupFile::parse(&fs::read_to_string(RESTORE_BACKUP).ok()?, 0)
 }
 
 fn label(source: &Source, request: &RestoreArgs) -> String {
@@ -85,11 +76,11 @@ fn label(source: &Source, request: &RestoreArgs) -> String {
 /// Removes a salvage that no longer stands for the old store.
 pub fn remove_salvage() -> Result<(), Exit> {
     folder::remove_unsynced(SALVAGE)?;
-    Ok(sync_dir(Path::new(DIR))?)
+    Ok(sync_dir(Path::new(RESTORE_DIR))?)
 }
 
 /// Records that the restored store serves. If a power cut undoes this, the next run merely repeats the start.
 pub fn finish() -> Result<(), Exit> {
     remove_salvage()?;
-    folder::remove_unsynced(UNFINISHED).map(drop)
+    folder::remove_unsynced(RESTORE_UNFINISHED).map(drop)
 }

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use super::journal;
 use super::source::Reader;
 use crate::backup::{Contents, Ledger, OpenError, Source};
+use crate::board::machine::paths::SALVAGE;
 use crate::board::machine::store::{Store, Summary};
 use crate::config::Config;
 use crate::server::offline::Salvage;
@@ -40,8 +40,8 @@ impl Present {
             ledger.note_skips(skips);
         }
         let present = match store {
-            Store::Missing if config.dirs().staging().exists() && Path::new(journal::SALVAGE).exists() => {
-                Present::Salvaged(reader.open_file(Path::new(journal::SALVAGE))?.contents)
+            Store::Missing if config.dirs().staging().exists() && Path::new(SALVAGE).exists() => {
+                Present::Salvaged(reader.open_file(Path::new(SALVAGE))?.contents)
             }
             Store::Missing => Present::Missing,
             Store::Unreadable(why) => Present::Unreadable(why),

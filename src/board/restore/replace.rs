@@ -23,6 +23,7 @@ use crate::board::k3s::model::facts::carried_files;
 use crate::board::k3s::model::follow_loopback_tls;
 use crate::board::k3s::model::record::K3sRecord;
 use crate::board::k3s::model::report::print_step_after_replacement;
+use crate::board::machine::paths::SALVAGE;
 use crate::board::machine::service::Service;
 use crate::board::machine::store::block_empty_start;
 use crate::server::offline::StoppedMember;
@@ -104,7 +105,7 @@ fn final_state(
     reader: &Reader,
 ) -> Result<(Checked, i64), Exit> {
     let config = &service.config;
-    let salvage = Path::new(journal::SALVAGE);
+    let salvage = Path::new(SALVAGE);
     let mut old_revision = 0;
     if config.dirs().member.exists() {
         let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &reader.scratch)?;

@@ -283,6 +283,20 @@ fn lmdb_and_http_types_stay_in_their_modules() {
     }
 }
 
+/// A path outside the table would escape the test of the package's purge.
+#[test]
+fn files_of_board_commands_are_in_one_table() {
+    let is_own = |text: &str| {
+        let is_path = ["/etc/", "/run/", "/var/"].iter().any(|root| text.starts_with(root));
+        // systemd writes the credentials, and k3s's record exists only within backups.
+        let is_foreign = text.starts_with("/run/credentials/") || text.ends_with("bramble-installation.json");
+        is_path && text.contains("bramble") && !is_foreign
+    };
+    for Source { file, code, .. } in sources().iter().filter(|source| source.module[0] == "board") {
+        assert_eq!(code.split('"').any(is_own), file.ends_with("machine/paths.rs"), "{}", file.display());
+    }
+}
+
 /// On 32-bit musl, these have 32 bits and fail in 2038. `host` has replacements.
 #[test]
 fn wall_clock_is_read_through_host() {

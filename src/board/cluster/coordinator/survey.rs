@@ -7,10 +7,11 @@ use super::facts::{Card, Directory, Machine, MemberView, Survey};
 use crate::board::cluster::pki::certificates::certified_key;
 use crate::board::cluster::pki::record::Record;
 use crate::board::cluster::pki::roster::parse_address;
-use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, DROP_IN, INSTALLED, MEMBER_CERT};
+use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, INSTALLED, MEMBER_CERT};
+use crate::board::machine::paths::{CLUSTER_DROP_IN, TUNING_DROP_IN};
 use crate::board::machine::service::Unit;
 use crate::board::machine::service::k3s::UNIT_DIRS;
-use crate::board::machine::service::tuning::{DROP_IN as TUNING, TLS_DIRECTIVE};
+use crate::board::machine::service::tuning::TLS_DIRECTIVE;
 use crate::board::remote::ssh::Ssh;
 use crate::config::CLUSTER_RECORD_FILES;
 
@@ -81,10 +82,10 @@ fn script() -> String {
         r#"part() {{ printf '{PART}%s\n' "$1"; }}
 {{
 url=http://127.0.0.1:2379
-if [ -e {DROP_IN} ] || grep -q '^{TLS_DIRECTIVE}' {TUNING}; then
+if [ -e {CLUSTER_DROP_IN} ] || grep -q '^{TLS_DIRECTIVE}' {TUNING_DROP_IN}; then
     url=$(sed -n 's/^ETCD_LISTEN_METRICS_URLS=[^a-z]*\(http:[^,]*[0-9]\).*/\1/p' /etc/default/bramble | tail -n 1)
 fi
-if [ -e {DROP_IN} ]; then
+if [ -e {CLUSTER_DROP_IN} ]; then
     for file in {files} {CA_CERT} {MEMBER_CERT} {CLIENT_CERT}; do part $file; cat {INSTALLED}/$file; done
     part help; bramble cluster --help
 fi

@@ -8,7 +8,8 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::board::cluster::pki::roster::{Board, PEER_PORT};
-use crate::board::machine::folder::{self, CREATED, DROP_IN, FOUNDING_SETTINGS};
+use crate::board::machine::folder::{self, CREATED};
+use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::data_dir::DataDir;
 use crate::host::{OsRandom, Random as _, modified_time, unix_time};
 use crate::terminal::Exit;
@@ -26,7 +27,7 @@ pub fn is_expected(dir: &Path, data_dir: &Path) -> Result<bool, Exit> {
     // The directory's last new or removed entry is no older than the store.
     let store = modified_time(data_dir).ok().filter(|_| DataDir::at(data_dir).member.exists());
     // The drop-in shows that this card has been in a cluster.
-    Ok(!Path::new(DROP_IN).exists() && is_first_installation(created, store, UNIX_EPOCH + unix_time()))
+    Ok(!Path::new(CLUSTER_DROP_IN).exists() && is_first_installation(created, store, UNIX_EPOCH + unix_time()))
 }
 
 /// Makes the service's next start found the cluster.

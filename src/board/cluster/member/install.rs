@@ -18,9 +18,8 @@ use crate::board::cluster::pki::certificates;
 use crate::board::cluster::pki::record::{Record, read_list};
 use crate::board::cluster::pki::roster::{Board, PEER_PORT};
 use crate::board::k3s::model;
-use crate::board::machine::folder::{
-    self, CA_CERT, CLIENT_CERT, CLIENT_KEY, DROP_IN, FOUNDING_SETTINGS, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED,
-};
+use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED};
+use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::store::{self, Aside, Store};
@@ -114,7 +113,7 @@ fn client_tls(dir: &Path, record: &Record) -> Tls {
 
 fn inspect(service: &Service, dir: &Path, folder: Folder, options: &InstallArgs) -> Result<(InstallFacts, Others), Exit> {
     let Folder { board, record, .. } = &folder;
-    let installed = read_folder(Path::new(INSTALLED)).ok().filter(|_| Path::new(DROP_IN).exists());
+    let installed = read_folder(Path::new(INSTALLED)).ok().filter(|_| Path::new(CLUSTER_DROP_IN).exists());
     let is_running_member =
         service.found.is_running() && service.variable("ETCD_LISTEN_PEER_URLS").is_some() && !service.has_loopback_tls();
     let is_update = is_running_member && installed.as_ref().is_some_and(|old| old.ca == folder.ca);
@@ -254,7 +253,7 @@ impl Installer<'_> {
     /// Installs the files and enables the service. The configuration is generated again from the validated roster.
     fn write_files(&self) -> Result<(), Exit> {
         let target = Path::new(INSTALLED);
-        let drop_in = Path::new(DROP_IN);
+        let drop_in = Path::new(CLUSTER_DROP_IN);
         folder::create_dir(target, 0o755)?;
         self.record.write_keys(target)?;
         if self.new_revocations() > 0 {

@@ -9,7 +9,8 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use crate::board::cluster::pki::roster::{Board, PEER_PORT, Roster};
-use crate::board::machine::folder::{self, FOUNDING_SETTINGS};
+use crate::board::machine::folder;
+use crate::board::machine::paths::FOUNDING_SETTINGS;
 use crate::board::machine::service::Service;
 use crate::board::machine::store::{Store, Summary};
 use crate::board::remote::membership::{self, ClusterView, Quorum};

@@ -5,7 +5,8 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
-use crate::board::machine::folder::{CA_CERT, DROP_IN, FOUNDING_SETTINGS, INSTALLED, MEMBER_CERT, MEMBER_KEY, NOTICE, REVOKED};
+use crate::board::machine::folder::{CA_CERT, INSTALLED, MEMBER_CERT, MEMBER_KEY, NOTICE, REVOKED};
+use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Unit;
 use crate::board::machine::service::tuning::{METRICS, REQUEST_LIMIT};
 use crate::terminal::Exit;
@@ -124,7 +125,7 @@ fn revocation_list() -> String {
 
 /// Fails if one of the operator's own variables cannot be combined with the cluster's.
 fn check_conflicts(own_names: &[&str]) -> Result<(), Exit> {
-    let leftovers = if Path::new(DROP_IN).exists() { &[] } else { LEFTOVER_VARIABLES };
+    let leftovers = if Path::new(CLUSTER_DROP_IN).exists() { &[] } else { LEFTOVER_VARIABLES };
     let mut overriding = ["ETCD_CONFIG_FILE", "ETCD_FORCE_NEW_CLUSTER"].iter().chain(leftovers);
     if let Some(name) = overriding.find(|name| own_names.contains(name)) {
         return Err(Exit::error(format!("bramble.service sets {name}, which overrides the cluster's settings: remove it")));

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use super::config::{ENDPOINT, Origin, Settings};
 use super::elections;
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED};
+use crate::board::machine::paths::K3S_DROP_IN;
 use crate::board::machine::service::{Service, k3s};
 use crate::config::LOOPBACK_TLS_DIR;
 use crate::error::Fault;
@@ -19,8 +20,6 @@ use crate::terminal::Exit;
 
 /// The name of the file among k3s's drop-ins.
 pub const NAME: &str = "bramble.yaml";
-/// The drop-in of the unit. k3s's uninstaller leaves it.
-pub const UNIT_FILE: &str = "/etc/systemd/system/k3s.service.d/bramble.conf";
 /// The first line of a file on a board without an installed folder.
 const NOTICE: &str = "# Written by `bramble k3s`, which overwrites changes.";
 const STAMP: &str = "# Certificate: ";
@@ -45,7 +44,7 @@ impl DropIn {
     pub fn read(settings: &Settings) -> Result<DropIn, Exit> {
         let path = settings.drop_in_dir.join(NAME);
         let read = |path: &Path| folder::read_if_exists(path).map(Option::unwrap_or_default);
-        Ok(DropIn { texts: Texts { config: read(&path)?, unit: read(Path::new(UNIT_FILE))? }, path })
+        Ok(DropIn { texts: Texts { config: read(&path)?, unit: read(Path::new(K3S_DROP_IN))? }, path })
     }
 
     /// The origin of the settings in the first file.
@@ -128,7 +127,7 @@ impl DropIn {
     /// Replaces each file atomically and durably. The first overrides the second, so its change alone selects the datastore.
     pub fn write(&self, texts: &Texts) -> Result<(), Exit> {
         if texts.unit.is_empty() && !self.texts.unit.contains(ENDPOINT_DIRECTIVE) {
-            folder::remove(Path::new(UNIT_FILE))?;
+            folder::remove(Path::new(K3S_DROP_IN))?;
         }
         // k3s's kubectl reads this file as any user. Only the operator's settings may hold a secret.
         write_file(&self.path, &texts.config, operators_lines(&texts.config).trim().is_empty())?;
@@ -138,13 +137,13 @@ impl DropIn {
 
 /// Replaces the drop-in of the unit.
 pub fn write_unit(text: &str) -> Result<(), Exit> {
-    write_file(Path::new(UNIT_FILE), text, true)?;
+    write_file(Path::new(K3S_DROP_IN), text, true)?;
     k3s::reload()
 }
 
 /// The variables that the drop-in of the unit sets.
 pub fn unit_variables() -> Result<Vec<(String, String)>, Exit> {
-    let text = folder::read_if_exists(Path::new(UNIT_FILE))?.unwrap_or_default();
+    let text = folder::read_if_exists(Path::new(K3S_DROP_IN))?.unwrap_or_default();
     let pairs = text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
     Ok(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use super::config::{ENDPOINT, Origin};
 use super::datastore::Datastore;
-use super::drop_in::UNIT_FILE;
 use super::facts::{K3sFacts, ask_for_bootstrap};
 use super::handover::is_held;
 use super::installation::{Activity, Installation, Role, names_a_board};
@@ -15,11 +14,9 @@ use super::token::Fit;
 use super::{elections, report};
 use crate::board::cluster::pki::roster::Board;
 use crate::board::machine::folder::{self, NOTICE};
+use crate::board::machine::paths::{K3S_DROP_IN, RESTART_MARKER};
 use crate::board::machine::service::{Service, k3s};
 use crate::terminal::Exit;
-
-/// Exists from before a change of the drop-in until k3s's restart, so that an interrupted run is completed. So does a reboot.
-const RESTART_MARKER: &str = "/run/bramble-k3s-restart";
 
 /// Where k3s gets the settings.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,7 +39,7 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
     let has_other_plans = origin.is_some() || ["cluster-init", "server"].iter().any(|name| settings.get(name).is_some());
     let (texts, path) = match choose(role, &datastore, uses_variables, has_other_plans) {
         Channel::Config => (drop_in.with_folder()?, &*drop_in.path),
-        Channel::Variables => (drop_in.with_folder_variables()?, Path::new(UNIT_FILE)),
+        Channel::Variables => (drop_in.with_folder_variables()?, Path::new(K3S_DROP_IN)),
         Channel::Nowhere if origin.is_none() && belongs_to_store(installation) => (drop_in.with_folder()?, &*drop_in.path),
         Channel::Nowhere => {
             report::print_findings();

@@ -6,15 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::journal::Direction;
 use crate::board::machine::folder;
+use crate::board::machine::paths::{HANDOVER_DIR, HANDOVER_JOURNAL, HOLD};
 use crate::board::machine::service::k3s;
 use crate::pending_file::parent;
 use crate::terminal::Exit;
 
-/// Holds the record, and the board's folder until it is installed.
-pub const DIR: &str = "/var/lib/bramble-handover";
-const PATH: &str = "/var/lib/bramble-handover/journal.json";
-/// A drop-in that fails every start of k3s for as long as it exists.
-const HOLD: &str = "/etc/systemd/system/k3s.service.d/bramble-hold.conf";
 const FORMAT_VERSION: u32 = 1;
 
 /// How far a board has come. `docs/internals/administration.md` has the diagram.
@@ -103,7 +99,7 @@ impl Handover {
 
     /// Reads the record, if there is one. If the owner has lifted the hold, the recorded end of the log is void.
     pub fn read() -> Result<Option<Handover>, Exit> {
-        let Some(text) = folder::read_if_exists(Path::new(PATH))? else { return Ok(None) };
+        let Some(text) = folder::read_if_exists(Path::new(HANDOVER_JOURNAL))? else { return Ok(None) };
         let mut record = Handover::parse(&text)?;
         match record.stage {
             _ if is_held() => {}
@@ -119,21 +115,23 @@ impl Handover {
 
     fn parse(text: &str) -> Result<Handover, Exit> {
         let record = serde_json::from_str(text).ok().filter(|record: &Handover| record.version == FORMAT_VERSION);
-        record.ok_or_else(|| Exit::error(format!("{PATH}, the record of an interrupted `bramble k3s`, is damaged or too new")))
+        record.ok_or_else(|| {
+            Exit::error(format!("{HANDOVER_JOURNAL}, the record of an interrupted `bramble k3s`, is damaged or too new"))
+        })
     }
 
     /// Durably records that the board is at `stage`.
     pub fn enter(&mut self, stage: Stage) -> Result<(), Exit> {
         self.stage = stage;
-        folder::create_dir(Path::new(DIR), 0o755)?;
-        folder::write(Path::new(PATH), &crate::json::to_string(self))
+        folder::create_dir(Path::new(HANDOVER_DIR), 0o755)?;
+        folder::write(Path::new(HANDOVER_JOURNAL), &crate::json::to_string(self))
     }
 
     /// Records that nothing remains to be done.
     pub fn remove() -> Result<(), Exit> {
-        folder::remove(Path::new(PATH))?;
+        folder::remove(Path::new(HANDOVER_JOURNAL))?;
         // Only a copy of the board's folder is left.
-        _ = std::fs::remove_dir_all(DIR);
+        _ = std::fs::remove_dir_all(HANDOVER_DIR);
         Ok(())
     }
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::board::machine::folder;
+use crate::board::machine::paths::SWITCH_JOURNAL;
 use crate::terminal::Exit;
 
-const PATH: &str = "/var/lib/bramble-k3s.json";
 const FORMAT_VERSION: u32 = 1;
 
 /// One of the two commands.
@@ -63,24 +63,24 @@ impl Journal {
 
     /// Reads the record, if there is one.
     pub fn read() -> Result<Option<Journal>, Exit> {
-        folder::read_if_exists(Path::new(PATH))?.as_deref().map(Journal::parse).transpose()
+        folder::read_if_exists(Path::new(SWITCH_JOURNAL))?.as_deref().map(Journal::parse).transpose()
     }
 
     fn parse(text: &str) -> Result<Journal, Exit> {
         serde_json::from_str(text).ok().filter(|journal: &Journal| journal.version == FORMAT_VERSION).ok_or_else(|| {
-            Exit::error(format!("{PATH}, the record of an interrupted `bramble k3s`, is damaged or too new: remove it"))
+            Exit::error(format!("{SWITCH_JOURNAL}, the record of an interrupted `bramble k3s`, is damaged or too new: remove it"))
         })
     }
 
     /// Writes the record durably.
     pub fn save(&self) -> Result<(), Exit> {
-        let text = serde_json::to_string(self).map_err(|error| Exit::error(format!("cannot write {PATH}: {error}")))?;
-        folder::write(Path::new(PATH), &text)
+        let text = serde_json::to_string(self).map_err(|error| Exit::error(format!("cannot write {SWITCH_JOURNAL}: {error}")))?;
+        folder::write(Path::new(SWITCH_JOURNAL), &text)
     }
 
     /// Records that nothing remains to be done.
     pub fn remove(self) -> Result<(), Exit> {
-        folder::remove(Path::new(PATH))
+        folder::remove(Path::new(SWITCH_JOURNAL))
     }
 }
 

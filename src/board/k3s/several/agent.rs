@@ -14,12 +14,10 @@ use crate::board::cluster::pki::roster::Roster;
 use crate::board::k3s::model::handover::{Handover, Stage};
 use crate::board::k3s::model::journal::Direction;
 use crate::board::k3s::model::report;
+use crate::board::machine::paths::CLAIM;
 use crate::board::remote::ssh::folder_files;
 use crate::error::Fault;
 use crate::terminal::Exit;
-
-/// Names the process that may take steps, and is locked during each.
-const CLAIM: &str = "/run/bramble-handover.pid";
 
 /// Runs the step `name`, or with `serve` those that a coordinator sends.
 pub fn run(name: &str, argument: Option<&str>, timeout: Duration) -> Result<(), Exit> {

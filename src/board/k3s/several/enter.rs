@@ -14,7 +14,7 @@ use crate::board::disk::relocate_without_store;
 use crate::board::k3s::model::config::Settings;
 use crate::board::k3s::model::datastore::{Datastore, is_tombstone};
 use crate::board::k3s::model::facts::{self, API_SERVERS};
-use crate::board::k3s::model::handover::{self, DIR, Handover, LogEnd, Stage};
+use crate::board::k3s::model::handover::{self, Handover, LogEnd, Stage};
 use crate::board::k3s::model::installation::{Installation, Role};
 use crate::board::k3s::single::enter::back_up;
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
@@ -22,6 +22,7 @@ use crate::board::k3s::single::release::discard_conversion;
 use crate::board::k3s::single::rollback::rename;
 use crate::board::k3s::single::{etcd_duties, sqlite};
 use crate::board::machine::folder::{self, CA_CERT, CREATED};
+use crate::board::machine::paths::HANDOVER_DIR;
 use crate::board::machine::service::{Service, k3s};
 use crate::board::machine::store::{self, Aside};
 use crate::config::Config;
@@ -65,14 +66,14 @@ impl Drop for Scratch {
 }
 
 fn staged_folder() -> PathBuf {
-    Path::new(DIR).join("folder")
+    Path::new(HANDOVER_DIR).join("folder")
 }
 
 /// Keeps the board's folder, so that no later step needs the CA.
 pub fn prepare(record: &mut Handover, files: &[(String, String)]) -> Result<(), Exit> {
     let dir = staged_folder();
     Handover::remove()?;
-    folder::create_dir(Path::new(DIR), 0o755)?;
+    folder::create_dir(Path::new(HANDOVER_DIR), 0o755)?;
     folder::create_dir(&dir, 0o700)?;
     // The time of creation would let the first board found an empty cluster.
     for (name, text) in files.iter().filter(|(name, _)| name != CREATED && !name.contains('/')) {

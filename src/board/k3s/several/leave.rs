@@ -16,7 +16,8 @@ use crate::board::k3s::model::handover::{self, Handover, LogEnd, Stage};
 use crate::board::k3s::model::installation::{Installation, Role};
 use crate::board::k3s::single::release::discard_conversion;
 use crate::board::k3s::single::rollback::rename;
-use crate::board::machine::folder::{self, DROP_IN, INSTALLED};
+use crate::board::machine::folder::{self, INSTALLED};
+use crate::board::machine::paths::CLUSTER_DROP_IN;
 use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::service::{Service, k3s};
 use crate::board::machine::store::move_files_aside;
@@ -205,7 +206,7 @@ pub fn clean() -> Result<(), Exit> {
     folder::remove(&join_file(&settings))?;
     service.move_store_aside()?;
     discard_conversion(&service.config)?;
-    folder::remove(Path::new(DROP_IN))?;
+    folder::remove(Path::new(CLUSTER_DROP_IN))?;
     Tuning::default().write(&service)?;
     // The folder may never have been installed.
     _ = fs::remove_dir_all(INSTALLED);

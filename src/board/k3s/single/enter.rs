@@ -10,7 +10,7 @@ use super::plan::{self, Choice, Own, Switch};
 use super::proposal::{self, Proposal};
 use super::{SwitchArgs, etcd_duties, release, rollback, sqlite};
 use crate::backup::{Destination, Identities, new_cluster};
-use crate::board::backup::{DEFAULT_DIR, back_up_now, installed_destination, move_backups_aside};
+use crate::board::backup::{back_up_now, installed_destination, move_backups_aside};
 use crate::board::disk::relocate_without_store;
 use crate::board::k3s::model::datastore::{self, Datastore};
 use crate::board::k3s::model::facts::{self, StoreKind, carried_files};
@@ -19,6 +19,7 @@ use crate::board::k3s::model::journal::{Direction, Journal, Source};
 use crate::board::k3s::model::record::K3sRecord;
 use crate::board::k3s::model::{elections, report};
 use crate::board::machine::folder;
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::{Service, k3s};
 use crate::board::machine::store::{self, Aside, Store, Summary};
 use crate::board::restore::keep_aside;
@@ -268,7 +269,9 @@ pub fn back_up() -> Result<(), Exit> {
     let destination = installed_destination(&service);
     let backed_up = destination.iter().try_for_each(|_| back_up_now(&service));
     backed_up.map_err(|Exit { text, .. }| Exit::error(format!("{text}. Remove the cause, and run `sudo bramble backup`")))?;
-    if destination.is_none_or(|destination| matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_DIR))) {
+    if destination
+        .is_none_or(|destination| matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR)))
+    {
         println_lossy!("Next, send the backups to another disk or to a bucket: sudo bramble backup DIR|URL");
     }
     Ok(())

@@ -15,7 +15,7 @@ use crate::board::k3s::model::facts::{StoreKind, carried_files};
 use crate::board::k3s::model::snapshots::Snapshots;
 use crate::board::k3s::model::state::{self, SWITCH};
 use crate::board::machine::mounts::Mounts;
-use crate::board::machine::service::DISK_VARIABLES;
+use crate::board::machine::paths::DISK_VARIABLES;
 use crate::board::machine::service::tuning::{REQUEST_LIMIT, Tuning};
 use crate::board::restore::{Files, Incoming};
 use crate::config::server_config::server_config;

@@ -11,6 +11,7 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use super::folder::{self, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, ROSTER};
+use super::paths::{CLUSTER_DROP_IN, DEFAULT_DATA_DIR, DISK_VARIABLES};
 use super::store::{self, Aside};
 use crate::board::cluster::pki::certificates;
 use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, Roster};
@@ -28,10 +29,6 @@ use unit::systemctl;
 pub use restart::Restart;
 pub use unit::{STARTING_STATUS, Unit, UnitState};
 
-/// The unit's own data directory.
-pub const DEFAULT_DATA_DIR: &str = "/var/lib/bramble";
-/// The file in which `bramble disk` sets another one.
-pub const DISK_VARIABLES: &str = "/etc/bramble-disk.env";
 /// The directory whose lock excludes a second command.
 const UNIT_DIR: &str = "/etc/systemd/system";
 
@@ -64,7 +61,7 @@ impl Service {
         let mut service = Service::read(|_| true)?;
         let dir = Path::new(INSTALLED);
         // An interrupted `cluster install` may have copied the folder without configuring the service.
-        if dir.join(ROSTER).exists() && Path::new(folder::DROP_IN).exists() {
+        if dir.join(ROSTER).exists() && Path::new(CLUSTER_DROP_IN).exists() {
             let (roster, this) = Roster::read(dir)?;
             service.boards = this.map(|this| (roster, this));
             service.tls = certificates::tls(dir, CLIENT_CERT, CLIENT_KEY);

@@ -14,15 +14,14 @@ use serde::{Deserialize, Serialize};
 use super::Service;
 use crate::board::cluster::pki::certificates;
 use crate::board::machine::folder::{self, CA_CERT, MEMBER_CERT, MEMBER_KEY};
+use crate::board::machine::paths::TUNING_DROP_IN;
 use crate::config::server_config::server_config;
 use crate::config::{LOOPBACK_TLS_DIR, Url};
 use crate::error::Fault;
 use crate::pending_file::parent;
 use crate::terminal::Exit;
 
-/// The file. Every user can read it.
-pub const DROP_IN: &str = "/etc/systemd/system/bramble.service.d/k3s.conf";
-/// The line of [`DROP_IN`] that shows mutual TLS starts with this.
+/// The line of [`TUNING_DROP_IN`] that shows mutual TLS starts with this.
 pub const TLS_DIRECTIVE: &str = "LoadCredential=loopback.key:";
 /// kube-apiserver sends up to 2 MiB, and kine accepts that. The rest is for the header of the log entry.
 pub const REQUEST_LIMIT: (&str, &str) = ("ETCD_MAX_REQUEST_BYTES", "2101248");
@@ -58,7 +57,7 @@ pub struct Tuning {
 impl Tuning {
     /// Reads the drop-in.
     pub fn read() -> Result<Tuning, Exit> {
-        Ok(Tuning::parse(&folder::read_if_exists(Path::new(DROP_IN))?.unwrap_or_default()))
+        Ok(Tuning::parse(&folder::read_if_exists(Path::new(TUNING_DROP_IN))?.unwrap_or_default()))
     }
 
     /// Whether the service has the drop-in.
@@ -109,10 +108,10 @@ impl Tuning {
             certificates::issue_for_loopback(keys)?;
         }
         if self.is_present() {
-            folder::create_dir(parent(Path::new(DROP_IN)), 0o755)?;
-            folder::write(Path::new(DROP_IN), &self.text())?;
+            folder::create_dir(parent(Path::new(TUNING_DROP_IN)), 0o755)?;
+            folder::write(Path::new(TUNING_DROP_IN), &self.text())?;
         } else {
-            folder::remove(Path::new(DROP_IN))?;
+            folder::remove(Path::new(TUNING_DROP_IN))?;
         }
         service.reload()?;
         if self.tls { Ok(()) } else { remove_keys() }
