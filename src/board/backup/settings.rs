@@ -4,7 +4,6 @@
 //! an interruption and a reboot all return to the old ones.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use super::plan::{log_interval, mount_holder, writable_path};
@@ -14,9 +13,8 @@ use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{BACKUP_DROP_IN, BACKUP_VARIABLES, TRIAL_DROP_IN, TRIAL_VARIABLES};
 use crate::board::machine::service::{Restart, Service};
-use crate::error::Fault;
 use crate::host::crc32c::crc32c;
-use crate::pending_file::{PendingFile, parent};
+use crate::pending_file::parent;
 use crate::terminal::Exit;
 
 /// The paths of one copy of the settings.
@@ -115,19 +113,11 @@ impl BackupSettings {
     }
 
     fn write(&self, place: &SettingsFiles) -> Result<(), Exit> {
-        let drop_in = Path::new(place.drop_in);
-        let variables = Path::new(place.variables);
-        for dir in [parent(drop_in), parent(variables)].into_iter().filter(|dir| !dir.exists()) {
-            folder::create_dir(dir, 0o755)?;
-        }
         if let Some((copy, text)) = &self.ca {
-            folder::create_dir(parent(copy), 0o755)?;
             folder::write(copy, text)?;
         }
-        let mut file = PendingFile::create(variables)?;
-        file.write_all(self.assignments().as_bytes()).map_err(|error| Fault::io("write", variables, &error))?;
-        file.commit()?;
-        folder::write(drop_in, &self.drop_in(place))
+        folder::write_private(Path::new(place.variables), &self.assignments())?;
+        folder::write(Path::new(place.drop_in), &self.drop_in(place))
     }
 
     fn assignments(&self) -> String {

@@ -108,10 +108,8 @@ impl Place {
                  ExecStartPre=test -d ${{ETCD_DATA_DIR}}\n"
             );
         }
-        for (drop_in, text) in [(LAZYTIME_DROP_IN, unit), (DISK_DROP_IN, settings)] {
-            folder::create_dir(parent(Path::new(drop_in)), 0o755)?;
-            folder::write(Path::new(drop_in), &text)?;
-        }
+        folder::write(Path::new(LAZYTIME_DROP_IN), &unit)?;
+        folder::write(Path::new(DISK_DROP_IN), &settings)?;
         service.reload()?;
         // systemd reads this file at each start, so it switches the directory in one step.
         folder::write(Path::new(DISK_VARIABLES), &format!("{NOTICE}\nETCD_DATA_DIR='{}'\n", self.dir.display()))

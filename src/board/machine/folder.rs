@@ -57,22 +57,30 @@ pub fn read_if_exists(path: &Path) -> Result<Option<String>, Exit> {
 }
 
 /// Replaces a file atomically and durably, unless it already holds `text`. A `.key` file gets mode 0600, and any other
-/// 0644, whatever the umask.
+/// 0644, whatever the umask. Missing directories are created.
 pub fn write(path: &Path, text: &str) -> Result<(), Exit> {
-    write_with_mode(path, text, if path.extension().is_some_and(|extension| extension == "key") { 0o600 } else { 0o644 })
+    let is_key = path.extension().is_some_and(|extension| extension == "key");
+    write_with_mode(path, text.as_bytes(), if is_key { 0o600 } else { 0o644 })
 }
 
 /// Like [`write()`], for a file that may hold secrets.
 pub fn write_private(path: &Path, text: &str) -> Result<(), Exit> {
-    write_with_mode(path, text, 0o600)
+    write_with_mode(path, text.as_bytes(), 0o600)
 }
 
-fn write_with_mode(path: &Path, text: &str, mode: u32) -> Result<(), Exit> {
-    if read_if_exists(path)?.as_deref() == Some(text) {
+/// Like [`write()`], with the file's `mode`.
+pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<(), Exit> {
+    let has_mode = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o777 == mode);
+    if has_mode && fs::read(path).is_ok_and(|present| present == contents) {
         return Ok(());
     }
+    let missing: Vec<&Path> = parent(path).ancestors().take_while(|dir| dir.is_absolute() && !dir.exists()).collect();
+    for dir in missing.into_iter().rev() {
+        // k3s keeps its `server` directory private, but does not correct an existing one.
+        create_dir(dir, if dir.ends_with("server") { 0o700 } else { 0o755 })?;
+    }
     let mut file = PendingFile::create(path)?;
-    let written = file.write_all(text.as_bytes()).and_then(|()| fs::set_permissions(file.path(), Permissions::from_mode(mode)));
+    let written = file.write_all(contents).and_then(|()| fs::set_permissions(file.path(), Permissions::from_mode(mode)));
     written.map_err(|error| Fault::io("write", path, &error))?;
     Ok(file.commit()?)
 }

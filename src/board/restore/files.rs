@@ -2,10 +2,8 @@
 //!
 //! The paths and modes in a backup are untrusted, so only known paths are written, and with mode 0600 or 0644.
 
-use std::fs::{self, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::journal;
 use crate::backup::{Attachment, Attachments};
@@ -20,7 +18,7 @@ use crate::board::machine::paths::OTHER_FILES;
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::{METRICS, Tuning};
 use crate::error::Fault;
-use crate::pending_file::{PendingFile, parent, sync_dir};
+use crate::pending_file::{parent, sync_dir};
 use crate::server::Bootstrap;
 use crate::terminal::Exit;
 
@@ -258,19 +256,11 @@ fn write(path: &Path, carried: &Attachment) -> Result<(), Exit> {
     if fs::read(path).is_ok_and(|own| own == contents) {
         return Ok(());
     }
-    let missing: Vec<&Path> = parent(path).ancestors().take_while(|dir| !dir.exists()).collect();
-    // k3s keeps its directory private, but does not correct an existing one.
-    let dir_mode = |dir: &Path| if dir.ends_with("server") { 0o700 } else { 0o755 };
-    missing.into_iter().rev().try_for_each(|dir| folder::create_dir(dir, dir_mode(dir)))?;
     keep_aside(path)?;
     // k3s's kubectl reads the configuration as any user.
     let is_public = path.extension().is_some_and(|extension| extension == "crt" || extension == "pub")
         || is_below(path, K3S_CONFIG) && carried.mode() & 0o004 != 0;
-    let mode = Permissions::from_mode(if is_public { 0o644 } else { 0o600 });
-    let mut file = PendingFile::create(path)?;
-    let written = file.write_all(contents).and_then(|()| fs::set_permissions(file.path(), mode));
-    written.map_err(|error| Fault::io("write", path, &error))?;
-    Ok(file.commit()?)
+    folder::write_with_mode(path, contents, if is_public { 0o644 } else { 0o600 })
 }
 
 /// Renames `path` durably, if it exists.

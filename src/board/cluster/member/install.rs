@@ -28,7 +28,6 @@ use crate::board::remote::probe;
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::config::Tls;
 use crate::pb::etcdserverpb::ResponseHeader;
-use crate::pending_file::parent;
 use crate::terminal::{DRY_RUN, Exit, confirm_unless_flag};
 
 /// The flags of the command.
@@ -253,7 +252,6 @@ impl Installer<'_> {
     /// Installs the files and enables the service. The configuration is generated again from the validated roster.
     fn write_files(&self) -> Result<(), Exit> {
         let target = Path::new(INSTALLED);
-        let drop_in = Path::new(CLUSTER_DROP_IN);
         folder::create_dir(target, 0o755)?;
         self.record.write_keys(target)?;
         if self.new_revocations() > 0 {
@@ -268,8 +266,7 @@ impl Installer<'_> {
         }
         configuration::write_with(&self.settings, target, &self.record.roster, &self.facts.folder.board, self.record.generation)?;
         self.record.write_history(target)?;
-        folder::create_dir(parent(drop_in), 0o755)?;
-        folder::write(drop_in, &self.settings.drop_in())?;
+        folder::write(Path::new(CLUSTER_DROP_IN), &self.settings.drop_in())?;
         // The cluster's certificates replace those for loopback. This also makes systemd read both drop-ins.
         Tuning { tls: false, ..self.service.tuning.clone() }.write(&self.service)?;
         self.service.enable()

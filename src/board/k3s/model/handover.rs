@@ -8,7 +8,6 @@ use super::journal::Direction;
 use crate::board::machine::folder;
 use crate::board::machine::paths::{HANDOVER_DIR, HANDOVER_JOURNAL, HOLD};
 use crate::board::machine::service::k3s;
-use crate::pending_file::parent;
 use crate::terminal::Exit;
 
 const FORMAT_VERSION: u32 = 1;
@@ -123,7 +122,6 @@ impl Handover {
     /// Durably records that the board is at `stage`.
     pub fn enter(&mut self, stage: Stage) -> Result<(), Exit> {
         self.stage = stage;
-        folder::create_dir(Path::new(HANDOVER_DIR), 0o755)?;
         folder::write(Path::new(HANDOVER_JOURNAL), &crate::json::to_string(self))
     }
 
@@ -147,7 +145,6 @@ pub const UNFINISHED: &str = "A change of the k3s servers' datastore has not fin
 
 /// Stops k3s, and keeps it from starting, also after a reboot.
 pub fn hold() -> Result<(), Exit> {
-    folder::create_dir(parent(Path::new(HOLD)), 0o755)?;
     let text =
         format!("# k3s waits while its datastore changes. See: sudo bramble k3s status\n[Unit]\nAssertPathExists=!{HOLD}\n");
     folder::write(Path::new(HOLD), &text)?;

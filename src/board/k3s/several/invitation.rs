@@ -53,7 +53,6 @@ pub fn accept(Invitation { token, settings, .. }: Invitation) -> Result<bool, Ex
     }
     if !settings.is_empty() {
         let file = k3s.settings.drop_in_dir.join(SETTINGS_FILE);
-        folder::create_dir(&k3s.settings.drop_in_dir, 0o755)?;
         folder::write_private(&file, &settings)?;
         println_escaped!("Copied k3s's settings to {}. Copy any files that they name.", file.display());
     }

@@ -187,7 +187,6 @@ pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()
             .min()
             .ok_or_else(|| Exit::error(format!("{server} has no address")))?;
         let token = missing_token(&k3s).map(|file| format!("token-file: {}\n", crate::json::to_string(&file.to_string_lossy())));
-        folder::create_dir(&k3s.settings.drop_in_dir, 0o755)?;
         folder::write(&join_file(&k3s.settings), &format!("server: \"https://{address}\"\n{}", token.unwrap_or_default()))?;
         if !Installation::read()?.settings.is_on("server") {
             return Err(Exit::error("k3s has an empty `server` setting that overrides Bramble's file: remove it"));

@@ -18,7 +18,6 @@ use crate::board::machine::paths::TUNING_DROP_IN;
 use crate::config::server_config::server_config;
 use crate::config::{LOOPBACK_TLS_DIR, Url};
 use crate::error::Fault;
-use crate::pending_file::parent;
 use crate::terminal::Exit;
 
 /// The line of [`TUNING_DROP_IN`] that shows mutual TLS starts with this.
@@ -108,7 +107,6 @@ impl Tuning {
             certificates::issue_for_loopback(keys)?;
         }
         if self.is_present() {
-            folder::create_dir(parent(Path::new(TUNING_DROP_IN)), 0o755)?;
             folder::write(Path::new(TUNING_DROP_IN), &self.text())?;
         } else {
             folder::remove(Path::new(TUNING_DROP_IN))?;
