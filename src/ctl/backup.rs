@@ -54,9 +54,9 @@ impl Run for Backup {
         let request = BackupArgs { destination, recipient, no_encryption, off, consent: Consent { dry_run, yes } };
         let is_alone = !request.has_new_settings() && !off && !dry_run;
         match (refresh_files, save_stopped) {
-            (false, None) => check_is_local(line).and_then(|()| request.run()),
-            (true, None) if is_alone => backup::follow_change(),
-            (false, Some(dir)) if is_alone => backup::save_stopped(&lossless::path(&dir)),
+            (false, None) => check_is_local(line).and_then(|()| Ok(request.run()?)),
+            (true, None) if is_alone => Ok(backup::follow_change()?),
+            (false, Some(dir)) if is_alone => Ok(backup::save_stopped(&lossless::path(&dir))?),
             _ => Err(Exit::bad_args("--refresh-files and --save-stopped take no other arguments")),
         }
     }

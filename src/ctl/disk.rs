@@ -38,8 +38,8 @@ impl Run for Disk {
         }
         let consent = Consent { dry_run: self.dry_run, yes: self.yes };
         match &self.dir[..] {
-            [dir] => DiskArgs { dir: lossless::path(dir), keep: self.keep, consent }.run(),
-            [] if self.keep.is_none() && !self.yes && !self.dry_run => show_location(),
+            [dir] => Ok(DiskArgs { dir: lossless::path(dir), keep: self.keep, consent }.run()?),
+            [] if self.keep.is_none() && !self.yes && !self.dry_run => Ok(show_location()?),
             _ => Err(Exit::bad_args("name one directory, as in `sudo bramble disk /mnt/ssd`")),
         }
     }

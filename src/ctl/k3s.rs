@@ -162,7 +162,7 @@ struct Servers {
 impl Servers {
     fn run(self, request: &SwitchArgs) -> Result<(), Exit> {
         if !self.ssh && self.boards.is_empty() && self.ssh_user.is_none() && self.out.is_none() {
-            return request.run();
+            return Ok(request.run()?);
         }
         if !self.ssh {
             return Err(Exit::bad_args("several servers need --ssh. For a route without it, see `bramble k3s step --help`"));
@@ -174,7 +174,7 @@ impl Servers {
         let options =
             Options { ssh: Ssh::new(true, self.ssh_user.as_deref())?, yes, ..options(self.out.as_deref(), None, dry_run)? };
         let boards = if self.boards.is_empty() { Vec::new() } else { parse_boards(&self.boards)? };
-        coordinator::run(request.command, boards, &options, request.timeout)
+        Ok(coordinator::run(request.command, boards, &options, request.timeout)?)
     }
 }
 
@@ -185,7 +185,7 @@ impl Run for K3s {
             Subcommand::Status(_) => print_status(format),
             _ if format != Format::Simple => Err(Exit::bad_feature("k3s supports only --write-out=simple")),
             Subcommand::Step(Step { name, argument, wait }) => {
-                agent::run(&name, argument.as_deref(), Duration::from_secs(wait.into()))
+                Ok(agent::run(&name, argument.as_deref(), Duration::from_secs(wait.into()))?)
             }
             Subcommand::Leave(Leave { boards, ssh, ssh_user, out, wait, dry_run, yes }) => {
                 Servers { boards, ssh, ssh_user, out }.run(&request(Direction::Leave, wait, Consent { dry_run, yes })?)

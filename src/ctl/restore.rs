@@ -65,6 +65,6 @@ impl Run for Restore {
         let identities = read_identities(&self.identity)?;
         let Restore { identity, member, history, no_resume, no_files, dry_run, yes, .. } = self;
         let consent = Consent { dry_run, yes };
-        restore::run(&RestoreArgs { source, at, identity, member, history, no_files, no_resume, consent }, identities)
+        Ok(restore::run(&RestoreArgs { source, at, identity, member, history, no_files, no_resume, consent }, identities)?)
     }
 }

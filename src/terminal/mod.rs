@@ -23,9 +23,11 @@ macro_rules! println_escaped {
     };
 }
 
+mod error;
 mod exit;
 pub mod progress;
 mod prompt;
 
+pub(crate) use error::{CommandError, Result, failure, misuse};
 pub use exit::Exit;
 pub use prompt::{Consent, DRY_RUN, choose, confirm, confirm_unless_flag, label};

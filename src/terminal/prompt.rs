@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal as _, stdin};
 
-use super::Exit;
+use super::{Result, failure};
 
 /// The flags that decide whether a command carries out its plan.
 #[derive(Clone, Copy)]
@@ -18,7 +18,7 @@ impl Consent {
     }
 
     /// Prints the `risks` of a plan, and asks if there are any. Returns false for a dry run, and fails if the operator declines.
-    pub fn is_given_to(self, risks: &[String]) -> Result<bool, Exit> {
+    pub fn is_given_to(self, risks: &[String]) -> Result<bool> {
         for risk in risks {
             println_escaped!("Warning: {risk}.");
         }
@@ -36,38 +36,36 @@ pub fn label(index: usize) -> String {
 }
 
 /// Asks for one of `count` items, and returns its index.
-pub fn choose(count: usize) -> Result<usize, Exit> {
+pub fn choose(count: usize) -> Result<usize> {
     let answer = ask(&format!("Which one? [a-{}] ", label(count - 1)))?;
-    (0..count)
-        .find(|index| label(*index).eq_ignore_ascii_case(&answer))
-        .ok_or_else(|| Exit::error("none was chosen. Nothing was changed"))
+    (0..count).find(|index| label(*index).eq_ignore_ascii_case(&answer)).ok_or_else(|| failure("none was chosen").unchanged())
 }
 
 /// The last line of a command with `--dry-run`.
 pub const DRY_RUN: &str = "Dry run: nothing was changed.";
 
 /// Asks `question` on the terminal, unless `yes` has answered it. Fails unless the answer is yes.
-pub fn confirm(question: &str, yes: bool) -> Result<(), Exit> {
+pub fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes { Ok(()) } else { confirm_unless_flag(question, "--yes") }
 }
 
 /// Asks `question` on the terminal, and fails unless the answer is yes. Without a terminal, the error recommends `flag`.
-pub fn confirm_unless_flag(question: &str, flag: &str) -> Result<(), Exit> {
+pub fn confirm_unless_flag(question: &str, flag: &str) -> Result<()> {
     if !stdin().is_terminal() {
-        return Err(Exit::error(format!(
-            "there is no terminal on which to confirm this. Nothing was changed. To go ahead, add {flag}"
-        )));
+        return Err(failure("there is no terminal on which to confirm this")
+            .unchanged()
+            .remedy(format!("To go ahead, add {flag}")));
     }
     match ask(&format!("{question} [y/N] "))?.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Exit::error("not confirmed. Nothing was changed")),
+        _ => Err(failure("not confirmed").unchanged()),
     }
 }
 
-fn ask(prompt: &str) -> Result<String, Exit> {
+fn ask(prompt: &str) -> Result<String> {
     // Without the prompt, the answer still decides.
     _ = std::io::Write::write_all(&mut std::io::stderr(), prompt.as_bytes());
     let mut answer = String::new();
-    stdin().read_line(&mut answer).map_err(|error| Exit::error(format!("cannot read the answer: {error}")))?;
+    stdin().read_line(&mut answer).map_err(|error| failure(format!("cannot read the answer: {error}")))?;
     Ok(answer.trim().to_owned())
 }

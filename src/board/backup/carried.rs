@@ -18,7 +18,7 @@ use crate::board::k3s::model::report::{self, Assessment};
 use crate::board::machine::service::{Service, Unit, k3s};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// The directory of k3s's configuration.
 pub const K3S_CONFIG: &str = "/etc/rancher/k3s";
@@ -50,7 +50,7 @@ fn is_k3s_setting(path: &Path) -> bool {
 
 /// Updates the copy in `dirs`. Returns whether the change calls for a backup. An edit of k3s's settings does not: it waits for the
 /// next one, so that an evening of edits pushes no backup out.
-pub(super) fn refresh(dirs: &DataDir) -> Result<bool, Exit> {
+pub(super) fn refresh(dirs: &DataDir) -> Result<bool> {
     let copy = Attachments::load(&dirs.carried_files()).ok();
     let kept = copy.clone().unwrap_or_default();
     let service = Service::inspect().ok();
@@ -120,14 +120,14 @@ fn read_settings(k3s: &Installation) -> Result<Vec<Attachment>, Fault> {
 
 /// Updates the copy before a backup. A failure is no obstacle: a full or failing data disk is when a backup matters most.
 pub fn refresh_or_warn(dirs: &DataDir) {
-    if let Err(Exit { text, .. }) = refresh(dirs) {
-        println_escaped!("Warning: backups may lack Kubernetes's current files: {text}");
+    if let Err(error) = refresh(dirs) {
+        println_escaped!("Warning: backups may lack Kubernetes's current files: {error}");
     }
 }
 
 /// The job of `bramble-files.service`: updates the copy and the report about k3s, and asks for a backup if one is due. It takes no
 /// lock, because it runs whenever another command starts the service.
-pub fn follow_change() -> Result<(), Exit> {
+pub fn follow_change() -> Result<()> {
     let Some(data_dir) = Unit::query()?.variable("ETCD_DATA_DIR")? else { return Ok(()) };
     let dirs = DataDir::at(Path::new(&data_dir));
     if !dirs.member.exists() {

@@ -12,7 +12,7 @@ use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::{Service, Unit};
 use crate::config::server_config::server_config;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// New settings that have been checked, but not written.
 pub struct Change {
@@ -27,7 +27,7 @@ pub struct Change {
 
 impl Change {
     /// Sends the backups to a destination that the operator has named. `members` are the names that this board has had.
-    pub fn to(service: &Service, given: Destination, recipients: &str, members: Vec<String>) -> Result<Change, Exit> {
+    pub fn to(service: &Service, given: Destination, recipients: &str, members: Vec<String>) -> Result<Change> {
         let destination = match given {
             Destination::Directory(dir) => Destination::Directory(directory::choose(&dir, &service.config, &Mounts::current()?)?),
             // The listing finds a wrong URL or key without a restart.
@@ -37,7 +37,7 @@ impl Change {
     }
 
     /// Takes `destination` as it is. `recipients` is separated by commas.
-    pub fn new(service: &Service, destination: Option<Destination>, recipients: &str) -> Result<Change, Exit> {
+    pub fn new(service: &Service, destination: Option<Destination>, recipients: &str) -> Result<Change> {
         service.check_uses_variables()?;
         let mounts = Mounts::current()?;
         let includes = carried::other_includes(service.variable("ETCD_BACKUP_INCLUDE").unwrap_or_default());
@@ -46,7 +46,7 @@ impl Change {
     }
 
     /// Inspects the running member and its cluster.
-    pub fn plan(&self, service: &Service) -> Result<Activation, Exit> {
+    pub fn plan(&self, service: &Service) -> Result<Activation> {
         let lacks_user = self.new_dir().is_some_and(|dir| dir != Path::new(DEFAULT_BACKUP_DIR)) && access::find_user()?.is_none();
         let is_in_force = !lacks_user && self.settings.are_in_force(service)?;
         let facts = BackupFacts {
@@ -55,17 +55,20 @@ impl Change {
             quorum_risk: if is_in_force { None } else { service.quorum_risk() },
             unmounted: self.new_dir().filter(|dir| directory::is_unmounted(dir, &self.mounts)).map(Path::to_owned),
         };
-        plan::decide(&facts).map_err(Exit::error)
+        plan::decide(&facts)
     }
 
     /// Carries out `plan`. The settings are kept only if a backup with them succeeds.
-    pub fn apply(&self, service: &Service, plan: &Activation) -> Result<(), Exit> {
+    pub fn apply(&self, service: &Service, plan: &Activation) -> Result<()> {
         let created = self.new_dir().filter(|dir| !dir.exists());
         self.prepare_directory()?;
         carried::refresh_or_warn(&service.config.dirs());
         let prove = || {
-            self.destination.iter().try_for_each(|_| back_up(service)).map_err(|Exit { text, .. }| {
-                Exit::error(text + &self.new_dir().and_then(directory::ownership_advice).unwrap_or_default())
+            self.destination.iter().try_for_each(|_| back_up(service)).map_err(|error| {
+                match self.new_dir().and_then(directory::ownership_advice) {
+                    Some(advice) => error.remedy(advice),
+                    None => error,
+                }
             })
         };
         let outcome = if plan.restarts { self.settings.apply(service, &prove) } else { prove() };
@@ -75,7 +78,7 @@ impl Change {
     }
 
     /// Writes the settings for the next start, without proving them.
-    pub fn write(&self, service: &Service) -> Result<(), Exit> {
+    pub fn write(&self, service: &Service) -> Result<()> {
         self.prepare_directory()?;
         self.settings.keep(service)
     }
@@ -87,7 +90,7 @@ impl Change {
         }
     }
 
-    fn prepare_directory(&self) -> Result<(), Exit> {
+    fn prepare_directory(&self) -> Result<()> {
         let members: Vec<&str> = self.members.iter().map(String::as_str).collect();
         self.new_dir().map_or(Ok(()), |dir| directory::prepare(dir, &members, &self.mounts))
     }
@@ -131,8 +134,8 @@ pub fn warn_of_shared_device(destination: &Destination, data_dir: &Path) {
 }
 
 /// Has the running member take a backup.
-pub fn back_up(service: &Service) -> Result<(), Exit> {
-    let result = request_backup(&service.config.data_dir).map_err(|fault| Exit::error(format!("the backup failed: {fault}")))?;
+pub fn back_up(service: &Service) -> Result<()> {
+    let result = request_backup(&service.config.data_dir).map_err(|fault| failure(format!("the backup failed: {fault}")))?;
     println_escaped!("Backup: {result}");
     Ok(())
 }

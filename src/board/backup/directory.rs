@@ -14,17 +14,19 @@ use crate::config::Config;
 use crate::error::Fault;
 use crate::host::{Disk as _, OsDisk, Owner, retry_as_owner};
 use crate::pending_file::{parent, sync_dir};
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, Result, failure};
 
 /// The absolute path of `given`, or of a subdirectory of it, for the backups of the service with `config`. It may not exist yet.
-pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf, Exit> {
+pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf> {
     let path = resolve(given)?;
     if fs::canonicalize(DEFAULT_BACKUP_DIR).is_ok_and(|default| path == default) {
         return Ok(DEFAULT_BACKUP_DIR.into());
     }
     let own = config.wal_dir.iter().chain([&config.data_dir]).filter_map(|dir| fs::canonicalize(dir).ok());
     if let Some(dir) = own.chain(UNUSABLE.map(PathBuf::from)).find(|dir| path.starts_with(dir)) {
-        return Err(Exit::error(format!("the service cannot keep backups below {}: use a directory below /mnt", dir.display())));
+        return Err(
+            failure(format!("the service cannot keep backups below {}", dir.display())).remedy("use a directory below /mnt")
+        );
     }
     check_value(&path.to_string_lossy(), "the directory's path")?;
     // Under a missing mount, a missing subdirectory makes backups fail instead of filling the card.
@@ -37,7 +39,7 @@ pub fn is_unmounted(dir: &Path, mounts: &Mounts) -> bool {
 }
 
 /// Creates `dir` if it is missing, and gives it to the service's user. `members` are the names that this board has had.
-pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<(), Exit> {
+pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<()> {
     if dir == Path::new(DEFAULT_BACKUP_DIR) {
         return Ok(());
     }
@@ -45,7 +47,7 @@ pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<(), Exit
     // A share may not let root change the owner, so a new card's user takes the old id.
     let owner = access::ensure_user(Owner::of(dir).filter(|_| is_share).map(|owner| owner.user))?;
     if !dir.exists() {
-        create(dir, owner).map_err(|error| Exit::error(format!("{}{}", Fault::io("create", dir, &error), advice(dir, owner))))?;
+        create(dir, owner).map_err(|error| CommandError::from(Fault::io("create", dir, &error)).remedy(advice(dir, owner)))?;
         return Ok(sync_dir(parent(dir)).or_else(|_| owner.act(|| sync_dir(parent(dir))))?);
     }
     let backups = Destination::Directory(dir.to_owned()).backups()?;
@@ -79,7 +81,7 @@ pub fn ownership_advice(dir: &Path) -> Option<String> {
 
 fn advice(dir: &Path, owner: Owner) -> String {
     format!(
-        ". {} must belong to the user bramble, whose id is {}. With NFS and root_squash, set that owner on the server. Mount FAT and \
+        "{} must belong to the user bramble, whose id is {}. With NFS and root_squash, set that owner on the server. Mount FAT and \
          SMB with uid=bramble. If another board uses the directory, name a new one",
         dir.display(),
         owner.user
@@ -98,14 +100,14 @@ fn give(path: &Path, owner: Owner) {
 }
 
 /// Resolves links in `given`, of which only the last component may be missing.
-fn resolve(given: &Path) -> Result<PathBuf, Exit> {
+fn resolve(given: &Path) -> Result<PathBuf> {
     let within_parent = || Some(fs::canonicalize(parent(given)).ok()?.join(given.file_name()?));
     let path = fs::canonicalize(given).ok().or_else(within_parent);
-    path.ok_or_else(|| Exit::error(format!("{} does not exist: mount or create it", parent(given).display())))
+    path.ok_or_else(|| failure(format!("{} does not exist", parent(given).display())).remedy("mount or create it"))
 }
 
 /// Whether the service may own `dir`: it is missing, it has backups and nothing else, or it is an empty [`SUBDIRECTORY`].
-fn is_dedicated(dir: &Path, mounts: &Mounts) -> Result<bool, Exit> {
+fn is_dedicated(dir: &Path, mounts: &Mounts) -> Result<bool> {
     let names = match retry_as_owner(dir, || OsDisk.list(dir)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
         names => names.map_err(|error| Fault::io("list", dir, &error))?,

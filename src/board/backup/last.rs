@@ -12,12 +12,12 @@ use crate::board::machine::service::Service;
 use crate::board::machine::store::Store;
 use crate::host::system_time;
 use crate::server::offline::StoppedMember;
-use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
+use crate::terminal::{Result, failure};
 
 /// Saves the stopped service's store in `dir`, under the name of its next default backup. Success means that the store may be
 /// deleted: it is saved in full, or has never been used.
-pub fn save_stopped(dir: &Path) -> Result<(), Exit> {
+pub fn save_stopped(dir: &Path) -> Result<()> {
     let service = Service::open("backup")?;
     let config = &service.config;
     let dirs = config.dirs();
@@ -33,7 +33,7 @@ pub fn save_stopped(dir: &Path) -> Result<(), Exit> {
         println_escaped!("Warning: {warning}");
     }
     let recipients = service.variable("ETCD_BACKUP_RECIPIENT").into_iter().flat_map(|list| list.split(',')).map(str::parse);
-    let recipients: Vec<Recipient> = recipients.collect::<Result<_, String>>().map_err(Exit::error)?;
+    let recipients: Vec<Recipient> = recipients.collect::<Result<_, String>>().map_err(failure)?;
 
     let mut earlier = Destination::Directory(DEFAULT_BACKUP_DIR.into()).backups().unwrap_or_default();
     earlier.retain(|backup| backup.is_of(&config.name));

@@ -29,7 +29,7 @@ use super::machine::paths::DEFAULT_BACKUP_DIR;
 use super::machine::service::Service;
 use crate::backup::{Destination, Recipient, check_recipients};
 use crate::config::lossless;
-use crate::terminal::{Consent, Exit};
+use crate::terminal::{Consent, Result, failure, misuse};
 use change::{Change, back_up};
 
 pub use carried::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD, follow_change, refresh_or_warn};
@@ -49,7 +49,7 @@ pub struct BackupArgs {
 
 impl BackupArgs {
     /// Runs the command.
-    pub fn run(&self) -> Result<(), Exit> {
+    pub fn run(&self) -> Result<()> {
         self.check_arguments()?;
         let service = open_running(self.consent)?;
         if self.off || self.has_new_settings() {
@@ -68,26 +68,24 @@ impl BackupArgs {
         self.no_encryption || !self.destination.is_empty() || !self.recipient.is_empty()
     }
 
-    fn check_arguments(&self) -> Result<(), Exit> {
+    fn check_arguments(&self) -> Result<()> {
         if self.destination.len() > 1 || self.destination.iter().any(String::is_empty) {
-            return Err(Exit::bad_args("backup takes one DIR or URL"));
+            return Err(misuse("backup takes one DIR or URL"));
         }
         if let Some(text) = self.destination.first() {
-            plan::check_destination(text, lossless::path(text).is_dir()).map_err(Exit::bad_args)?;
+            plan::check_destination(text, lossless::path(text).is_dir()).map_err(misuse)?;
         }
         if self.off && self.has_new_settings() {
-            return Err(Exit::bad_args("--off takes no destination and no other flag"));
+            return Err(misuse("--off takes no destination and no other flag"));
         }
         if self.no_encryption && !self.recipient.is_empty() {
-            return Err(Exit::bad_args("--recipient and --no-encryption exclude each other"));
+            return Err(misuse("--recipient and --no-encryption exclude each other"));
         }
         let recipients: Result<Vec<Recipient>, String> = self.recipient.iter().map(|text| text.parse()).collect();
-        recipients
-            .and_then(|recipients| check_recipients(&recipients))
-            .map_err(|why| Exit::bad_args(format!("--recipient: {why}")))
+        recipients.and_then(|recipients| check_recipients(&recipients)).map_err(|why| misuse(format!("--recipient: {why}")))
     }
 
-    fn change(&self, service: &Service) -> Result<(), Exit> {
+    fn change(&self, service: &Service) -> Result<()> {
         // Encryption ends only on request, so it also outlasts --off.
         let recipients = match &self.recipient[..] {
             [] if !self.no_encryption => service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default().to_owned(),
@@ -112,7 +110,7 @@ impl BackupArgs {
 }
 
 /// Has the running service take a backup that carries Kubernetes's current files.
-pub fn back_up_now(service: &Service) -> Result<(), Exit> {
+pub fn back_up_now(service: &Service) -> Result<()> {
     refresh_or_warn(&service.config.dirs());
     back_up(service)
 }
@@ -143,7 +141,7 @@ pub fn environment(service: &Service) -> Vec<(String, String)> {
 }
 
 /// Opens the running service, after ending the trial of an interrupted run.
-fn open_running(consent: Consent) -> Result<Service, Exit> {
+fn open_running(consent: Consent) -> Result<Service> {
     // Trial settings may be invalid.
     let service = Service::open("backup").or_else(|_| Service::open_to_reconfigure("backup"))?;
     if settings::is_on_trial() {
@@ -153,13 +151,15 @@ fn open_running(consent: Consent) -> Result<Service, Exit> {
             settings::revert(&service)?;
         }
     } else if !service.found.is_running() {
-        return Err(Exit::error("bramble.service takes the backups, and it is not running: run `sudo systemctl start bramble`"));
+        return Err(
+            failure("bramble.service takes the backups, and it is not running").remedy("run `sudo systemctl start bramble`")
+        );
     }
     drop(service);
     Service::open("backup")
 }
 
-fn current_destination(service: &Service) -> Result<Destination, Exit> {
+fn current_destination(service: &Service) -> Result<Destination> {
     let how = format!("name a disk or a bucket, or run `sudo bramble backup {DEFAULT_BACKUP_DIR}`");
-    installed_destination(service).ok_or_else(|| Exit::error(format!("backups are off. To turn them on, {how}")))
+    installed_destination(service).ok_or_else(|| failure("backups are off").remedy(format!("To turn them on, {how}")))
 }

@@ -7,6 +7,7 @@ use crate::backup::Destination;
 use crate::board::machine::mounts::{Mount, Mounts};
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::pending_file::parent;
+use crate::terminal::{Result, failure};
 
 /// Where disks are mounted. The unit lets the service write below them.
 pub const MOUNT_PARENTS: [&str; 2] = ["/mnt", "/media"];
@@ -31,15 +32,17 @@ pub struct Activation {
 }
 
 /// Returns the plan, or the reason for a refusal.
-pub fn decide(facts: &BackupFacts) -> Result<Activation, &'static str> {
+pub fn decide(facts: &BackupFacts) -> Result<Activation> {
     if facts.is_in_force && facts.unmounted.is_some() {
-        return Err("backups already go there, but the disk is missing: mount it");
+        return Err(failure("backups already go there, but the disk is missing").remedy("mount it"));
     }
     if facts.is_in_force {
         return Ok(Activation { restarts: false, risks: Vec::new() });
     }
     if !facts.has_leader {
-        return Err("the cluster has no leader, so a restarted member would not serve: start the other boards first");
+        return Err(
+            failure("the cluster has no leader, so a restarted member would not serve").remedy("start the other boards first")
+        );
     }
     let unmounted = facts.unmounted.iter().map(|dir| {
         format!("no disk is mounted for {}. Backups would go to the card, and fail once a disk is mounted there", dir.display())

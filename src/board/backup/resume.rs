@@ -13,7 +13,7 @@ use crate::board::machine::mounts::{Mount, Mounts};
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::Service;
 use crate::escape::shell_word;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, Result, failure};
 
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,7 +27,7 @@ pub enum Resumption {
     Settled,
     Possible(Box<Change>),
     /// The backups stay on the card, for this reason, if there was a destination to resume.
-    Impossible(Option<String>),
+    Impossible(Option<CommandError>),
 }
 
 impl Resumption {
@@ -41,14 +41,14 @@ impl Resumption {
         let public_keys = public_keys.iter().map(Recipient::to_string).collect::<Vec<_>>().join(",");
         let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or(if backup.is_encrypted { &public_keys } else { "" });
         if backup.is_encrypted && recipients.is_empty() {
-            return Resumption::Impossible(Some("they were encrypted, so they need --recipient".into()));
+            return Resumption::Impossible(Some(failure("they were encrypted, so they need --recipient")));
         }
         match Change::to(service, destination.clone(), recipients, vec![service.config.name.clone(), backup.member.clone()]) {
             Ok(Change { destination: Some(Destination::Directory(dir)), .. }) if dir == Path::new(DEFAULT_BACKUP_DIR) => {
                 Resumption::Impossible(None)
             }
             Ok(change) => Resumption::Possible(Box::new(change)),
-            Err(Exit { text, .. }) => Resumption::Impossible(Some(text)),
+            Err(error) => Resumption::Impossible(Some(error)),
         }
     }
 
@@ -68,10 +68,10 @@ impl Resumption {
             Resumption::Impossible(why) => report_not_resumed(why),
             Resumption::Possible(change) => {
                 let outcome = change.plan(service).and_then(|plan| match plan.risks.first() {
-                    Some(risk) => Err(Exit::error(risk.clone())),
+                    Some(risk) => Err(failure(risk.clone())),
                     None => change.apply(service, &plan),
                 });
-                outcome.unwrap_or_else(|exit| report_not_resumed(Some(exit.text)));
+                outcome.unwrap_or_else(|error| report_not_resumed(Some(error)));
             }
         }
     }
@@ -81,14 +81,14 @@ impl Resumption {
 /// need. It restarts nothing.
 pub fn resume_on_new_card(service: &Service, member: &str) {
     if has_default_backups(service) {
-        resume_found(service, member).unwrap_or_else(|exit| report_not_resumed(Some(exit.text)));
+        resume_found(service, member).unwrap_or_else(|error| report_not_resumed(Some(error)));
     }
 }
 
-fn resume_found(service: &Service, member: &str) -> Result<(), Exit> {
+fn resume_found(service: &Service, member: &str) -> Result<()> {
     let found = search(Mounts::current()?).into_iter().filter(|(_, backup)| backup.is_of(member));
     let newest = found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence));
-    let (dir, backup) = newest.ok_or_else(|| Exit::error(format!("no mounted disk has backups of {member}")))?;
+    let (dir, backup) = newest.ok_or_else(|| failure(format!("no mounted disk has backups of {member}")))?;
     let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
     let word = shell_word(&dir);
     if backup.is_encrypted && recipients.is_empty() {
@@ -107,7 +107,7 @@ pub fn take_over(service: &Service, destination: Destination) {
     let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
     let change = Change::to(service, destination, recipients, vec![service.config.name.clone()]);
     change
-        .map_or_else(|exit| Resumption::Impossible(Some(exit.text)), |change| Resumption::Possible(Box::new(change)))
+        .map_or_else(|error| Resumption::Impossible(Some(error)), |change| Resumption::Possible(Box::new(change)))
         .apply(service);
 }
 
@@ -117,7 +117,7 @@ pub fn has_default_backups(service: &Service) -> bool {
     is_set("ETCD_BACKUP_DEFAULT_DIR") && !is_set("ETCD_BACKUP_DIR") && !is_set("ETCD_BACKUP_URL")
 }
 
-fn report_not_resumed(why: Option<String>) {
+fn report_not_resumed(why: Option<CommandError>) {
     let why = why.map(|why| format!(": {why}")).unwrap_or_default();
     println_escaped!("Backups stay on this card{why}.");
     println_lossy!("{HOW_TO_SET_UP}");

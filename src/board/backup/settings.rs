@@ -15,7 +15,7 @@ use crate::board::machine::paths::{BACKUP_DROP_IN, BACKUP_VARIABLES, TRIAL_DROP_
 use crate::board::machine::service::{Restart, Service};
 use crate::host::crc32c::crc32c;
 use crate::pending_file::parent;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, Result, failure};
 
 /// The paths of one copy of the settings.
 struct SettingsFiles {
@@ -51,12 +51,7 @@ pub struct BackupSettings {
 
 impl BackupSettings {
     /// Without a destination, the settings turn backups off. `recipients` and `includes` are separated by commas.
-    pub fn new(
-        destination: Option<&Destination>,
-        recipients: &str,
-        includes: String,
-        mounts: &Mounts,
-    ) -> Result<BackupSettings, Exit> {
+    pub fn new(destination: Option<&Destination>, recipients: &str, includes: String, mounts: &Mounts) -> Result<BackupSettings> {
         let mut variables = BTreeMap::from(CLEARED.map(|name| (name, String::new())));
         variables.extend([("ETCD_BACKUP_RECIPIENT", recipients.to_owned()), ("ETCD_BACKUP_INCLUDE", includes)]);
         variables.extend(destination.map(Destination::variables).transpose()?.unwrap_or_default());
@@ -68,7 +63,7 @@ impl BackupSettings {
         let interval = destination.and_then(log_interval).unwrap_or_default();
         let mut directives = format!("Environment=ETCD_BACKUP_LOG_INTERVAL={}s\n", interval.as_secs());
         if let Some(Destination::Directory(dir)) = destination
-            && let Some(path) = writable_path(dir, mounts).map_err(Exit::error)?
+            && let Some(path) = writable_path(dir, mounts).map_err(failure)?
         {
             directives += &format!("ReadWritePaths=\"-{}\"\n", unit_text(&path));
         }
@@ -81,8 +76,8 @@ impl BackupSettings {
     }
 
     /// Whether a restart with these settings would change nothing. The sandbox's view of an added path may be outdated.
-    pub fn are_in_force(&self, service: &Service) -> Result<bool, Exit> {
-        let holds = |path, text| Ok::<_, Exit>(folder::read_if_exists(Path::new(path))? == Some(text));
+    pub fn are_in_force(&self, service: &Service) -> Result<bool> {
+        let holds = |path, text| Ok::<_, CommandError>(folder::read_if_exists(Path::new(path))? == Some(text));
         let are_kept = holds(KEPT.variables, self.assignments())? && holds(KEPT.drop_in, self.drop_in(&KEPT))?;
         let running = service.found.process_environment()?;
         let is_backup_setting = |name: &&String| name.starts_with("ETCD_BACKUP_") || name.starts_with("AWS_");
@@ -92,27 +87,27 @@ impl BackupSettings {
     }
 
     /// Restarts the service with these settings, and keeps them if `prove` succeeds. The caller has considered the quorum.
-    pub fn apply(&self, service: &Service, prove: &dyn Fn() -> Result<(), Exit>) -> Result<(), Exit> {
+    pub fn apply(&self, service: &Service, prove: &dyn Fn() -> Result<()>) -> Result<()> {
         println_lossy!("Restarting bramble.service with the new settings.");
         let outcome = self.write(&TRIAL).and_then(|()| restart(service)).and_then(|()| prove());
-        if let Err(Exit { text, .. }) = outcome {
-            return Err(Exit::error(match revert(service) {
-                Ok(()) => format!("{text}. The previous settings are back in force"),
-                Err(second) => format!("{text}. Returning to the previous settings failed too: {}", second.text),
+        if let Err(error) = outcome {
+            return Err(error.outcome(match revert(service) {
+                Ok(()) => "The previous settings are back in force".to_owned(),
+                Err(second) => format!("Returning to the previous settings failed too: {second}"),
             }));
         }
         self.keep(service)
     }
 
     /// Makes these the settings of every later start.
-    pub fn keep(&self, service: &Service) -> Result<(), Exit> {
+    pub fn keep(&self, service: &Service) -> Result<()> {
         self.write(&KEPT)?;
         folder::remove_unsynced(TRIAL.drop_in)?;
         service.reload()?;
         folder::remove_unsynced(TRIAL.variables).map(drop)
     }
 
-    fn write(&self, place: &SettingsFiles) -> Result<(), Exit> {
+    fn write(&self, place: &SettingsFiles) -> Result<()> {
         if let Some((copy, text)) = &self.ca {
             folder::write(copy, text)?;
         }
@@ -141,22 +136,24 @@ pub fn is_first_trial() -> bool {
 }
 
 /// Ends a trial, and restarts the service with the kept settings.
-pub fn revert(service: &Service) -> Result<(), Exit> {
+pub fn revert(service: &Service) -> Result<()> {
     folder::remove_unsynced(TRIAL.drop_in)?;
     restart(service)?;
     folder::remove_unsynced(TRIAL.variables).map(drop)
 }
 
-fn restart(service: &Service) -> Result<(), Exit> {
+fn restart(service: &Service) -> Result<()> {
     service.reload()?;
     service.restart(Restart::Regardless)
 }
 
 /// Reads a CA file, and names the service's copy. The name depends on the contents, so the old settings keep their copy.
-fn read_ca(file: &Path) -> Result<(PathBuf, String), Exit> {
+fn read_ca(file: &Path) -> Result<(PathBuf, String)> {
     let text = folder::read(file)?;
     if text.contains("PRIVATE KEY") {
-        return Err(Exit::error(format!("{} holds a private key: name a file with only the CA's certificate", file.display())));
+        return Err(
+            failure(format!("{} holds a private key", file.display())).remedy("name a file with only the CA's certificate")
+        );
     }
     Ok((Path::new(KEPT.variables).with_file_name(format!("ca-{:08x}.crt", crc32c(text.as_bytes()))), text))
 }

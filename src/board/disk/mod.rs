@@ -23,7 +23,7 @@ use crate::escape::shell_word;
 use crate::host::volatility;
 use crate::pending_file::parent;
 use crate::server::offline::check_stopped;
-use crate::terminal::{Consent, Exit};
+use crate::terminal::{Consent, Result, failure};
 use plan::{DiskAction, Refusal};
 
 pub use place::Place;
@@ -31,7 +31,7 @@ pub use plan::Keep;
 pub use steps::relocate_without_store;
 
 /// `disk` without a directory.
-pub fn show_location() -> Result<(), Exit> {
+pub fn show_location() -> Result<()> {
     let service = Service::inspect()?;
     println_escaped!("The service keeps its store in {}.", service.config.data_dir.display());
     service.check_disk_is_mounted()?;
@@ -48,11 +48,11 @@ pub struct DiskArgs {
 
 impl DiskArgs {
     /// Runs the command.
-    pub fn run(&self) -> Result<(), Exit> {
+    pub fn run(&self) -> Result<()> {
         let service = Service::open("disk")?;
         service.check_uses_variables()?;
         if service.config.wal_dir.is_some() || service.config.dirs().wal.is_symlink() {
-            return Err(Exit::error("the WAL is in a separate directory, and `bramble disk` moves only a whole store"));
+            return Err(failure("the WAL is in a separate directory, and `bramble disk` moves only a whole store"));
         }
         let place = Place::resolve(&self.dir)?;
         if place.is(&service.config.data_dir) {
@@ -78,35 +78,39 @@ impl DiskArgs {
         Ok(())
     }
 
-    fn decide(&self, present: &Store, disk: &Store) -> Result<DiskAction, Exit> {
+    fn decide(&self, present: &Store, disk: &Store) -> Result<DiskAction> {
         let command = format!("sudo bramble disk {}", shell_word(&self.dir));
-        plan::decide(present, disk, self.keep).map_err(|refusal| {
-            Exit::error(match refusal {
-                Refusal::BothHoldData => format!(
-                    "both stores have been used. Choose one, and the other is moved aside: `{command} --keep disk` or `{command} --keep present`"
-                ),
-                Refusal::WouldServeEmpty => format!("the only store is empty. To use it, run `{command} --keep disk`"),
-                Refusal::NothingToKeep => format!("--keep names a store that does not exist. Run `{command}`"),
-                Refusal::PresentIsDamaged => "the present store is damaged. Repair it first, as `sudo bramble status` says".into(),
-                Refusal::PresentIsMember => format!("this board's cluster relies on the present store. Run `{command} --keep present`"),
-            })
+        plan::decide(present, disk, self.keep).map_err(|refusal| match refusal {
+            Refusal::BothHoldData => failure("both stores have been used").remedy(format!(
+                "Choose one, and the other is moved aside: `{command} --keep disk` or `{command} --keep present`"
+            )),
+            Refusal::WouldServeEmpty => {
+                failure("the only store is empty").remedy(format!("To use it, run `{command} --keep disk`"))
+            }
+            Refusal::NothingToKeep => failure("--keep names a store that does not exist").remedy(format!("Run `{command}`")),
+            Refusal::PresentIsDamaged => {
+                failure("the present store is damaged").remedy("Repair it first, as `sudo bramble status` says")
+            }
+            Refusal::PresentIsMember => {
+                failure("this board's cluster relies on the present store").remedy(format!("Run `{command} --keep present`"))
+            }
         })
     }
 
-    fn switch(&self, service: &Service, place: &Place, step: DiskAction, disk: &Store, files: &Files) -> Result<(), Exit> {
+    fn switch(&self, service: &Service, place: &Place, step: DiskAction, disk: &Store, files: &Files) -> Result<()> {
         service.stop()?;
         let prepare = || {
             let (present, lock) = Store::lock(&service.config.data_dir, None)?;
             // Clients could write until the stop.
             if self.decide(&present, disk)? != step {
-                return Err(Exit::error("the present store has changed meanwhile. Run this command again"));
+                return Err(failure("the present store has changed meanwhile").remedy("Run this command again"));
             }
             steps::fill(place, step, &service.config.dirs(), &present, disk)?;
             Ok((present, lock))
         };
-        let (present, _lock) = prepare().map_err(|Exit { text, .. }| {
+        let (present, _lock) = prepare().map_err(|error| {
             service.undo_stop();
-            Exit::error(format!("{text}. The service keeps its present store"))
+            error.outcome("The service keeps its present store")
         })?;
         files.put_back(service)?;
         if matches!(step, DiskAction::Adopt | DiskAction::AdoptInstead) {
@@ -116,7 +120,7 @@ impl DiskArgs {
     }
 
     /// Serves from the data directory that the service already has.
-    fn stay(&self, service: &Service) -> Result<(), Exit> {
+    fn stay(&self, service: &Service) -> Result<()> {
         let data_dir = &service.config.data_dir;
         println_escaped!("The service already keeps its store in {}.", data_dir.display());
         let is_served = service.found.is_running() && check_stopped(data_dir).is_err();
@@ -124,16 +128,16 @@ impl DiskArgs {
             return Ok(());
         }
         if service.found.is_running() {
-            return Err(Exit::error(
-                "a mount hides the store that is being served. Mount that disk below /mnt instead, and name it",
-            ));
+            return Err(
+                failure("a mount hides the store that is being served").remedy("Mount that disk below /mnt instead, and name it")
+            );
         }
         start(service, &Store::inspect(&service.config)?).map(drop)
     }
 }
 
 /// The files beside an adopted store that the board lacks.
-fn files_of(service: &Service, dirs: &DataDir, store: &Store) -> Result<Files, Exit> {
+fn files_of(service: &Service, dirs: &DataDir, store: &Store) -> Result<Files> {
     let files = Attachments::load(&dirs.carried_files()).inspect_err(|fault| println_escaped!("Warning: {fault}"));
     let bootstrap = store.intact().and_then(|store| store.bootstrap.as_ref());
     let is_same_node = store.intact().is_some_and(|store| store.is_alone());
@@ -173,7 +177,7 @@ fn risks(service: &Service, place: &Place, step: DiskAction) -> Vec<String> {
     risks.into_iter().flatten().collect()
 }
 
-fn finish(service: &Service, place: &Place, step: DiskAction, disk: &Store, files: &Files) -> Result<(), Exit> {
+fn finish(service: &Service, place: &Place, step: DiskAction, disk: &Store, files: &Files) -> Result<()> {
     let is_serving = match step {
         DiskAction::Move => service.start().map(|()| true)?,
         DiskAction::Adopt | DiskAction::AdoptInstead => start(service, disk)?,
@@ -192,7 +196,7 @@ fn finish(service: &Service, place: &Place, step: DiskAction, disk: &Store, file
 }
 
 /// Starts the service on `store`, or prints the step that must come first. Returns whether it serves.
-fn start(service: &Service, store: &Store) -> Result<bool, Exit> {
+fn start(service: &Service, store: &Store) -> Result<bool> {
     let is_clustered = service.config.initial_cluster.len() > 1;
     match store {
         Store::Intact(store) if !store.is_alone() && !is_clustered && service.boards.is_none() => {

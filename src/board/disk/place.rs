@@ -14,7 +14,7 @@ use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::escape::shell_word;
 use crate::pending_file::{parent, sync_dir};
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, Result, failure};
 
 /// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
 const SUBDIRECTORY: &str = "bramble-store";
@@ -33,10 +33,10 @@ pub struct Place {
 
 impl Place {
     /// The place that the operator means by `given`.
-    pub fn resolve(given: &Path) -> Result<Place, Exit> {
+    pub fn resolve(given: &Path) -> Result<Place> {
         let default = Path::new(DEFAULT_DATA_DIR);
         let path = fs::canonicalize(given)
-            .map_err(|error| Exit::error(format!("{}. Mount the disk first", Fault::io("open", given, &error))))?;
+            .map_err(|error| CommandError::from(Fault::io("open", given, &error)).remedy("Mount the disk first"))?;
         if fs::canonicalize(default).is_ok_and(|default| default == path) {
             return Ok(Place { dir: default.into(), found: default.into(), mount: None });
         }
@@ -55,7 +55,7 @@ impl Place {
     }
 
     /// Warns if a reboot may not mount the disk.
-    pub fn warn_unless_in_fstab(&self) -> Result<(), Exit> {
+    pub fn warn_unless_in_fstab(&self) -> Result<()> {
         if let Some(Mount { point, .. }) = &self.mount
             && Mounts::configured()?.holding(point).is_none_or(|configured| configured.point != *point)
         {
@@ -68,7 +68,7 @@ impl Place {
     }
 
     /// Creates the directory, and moves a store from the top of the disk into it.
-    pub fn create(&self) -> Result<(), Exit> {
+    pub fn create(&self) -> Result<()> {
         folder::create_dir(&self.dir, 0o700)?;
         if self.found == self.dir {
             return Ok(());
@@ -87,7 +87,7 @@ impl Place {
     }
 
     /// Gives the directory's contents to the service's user, whose id may differ from card to card.
-    pub fn give_to_service(&self) -> Result<(), Exit> {
+    pub fn give_to_service(&self) -> Result<()> {
         // systemd chooses the owner of its own directory.
         let owner = self.mount.as_ref().map(|_| access::ensure_user(None)).transpose()?;
         let give = || {
@@ -98,7 +98,7 @@ impl Place {
     }
 
     /// Makes this the service's data directory.
-    pub fn configure(&self, service: &Service) -> Result<(), Exit> {
+    pub fn configure(&self, service: &Service) -> Result<()> {
         let path = unit_text(&self.dir);
         let unit = format!("{NOTICE}\n[Unit]\nRequiresMountsFor=\"{path}\"\n");
         let mut settings = format!("{unit}\n[Service]\nEnvironmentFile=-{DISK_VARIABLES}\n");
@@ -116,11 +116,11 @@ impl Place {
     }
 }
 
-fn suitable_mount(path: &Path) -> Result<Mount, Exit> {
+fn suitable_mount(path: &Path) -> Result<Mount> {
     check_value(&path.to_string_lossy(), "the directory's path")?;
     let word = shell_word(path);
     let is_hidden = UNUSABLE.iter().chain(&[DEFAULT_DATA_DIR]).any(|dir| path.starts_with(dir));
-    Err(Exit::error(match Mounts::current()?.holding(path) {
+    Err(failure(match Mounts::current()?.holding(path) {
         _ if !path.is_dir() => format!("{word} is not a directory: mount the disk, and name its mount point"),
         _ if is_hidden => format!("the service cannot keep its store in {word}: mount the disk below /mnt"),
         None => format!("no disk is mounted at {word}: mount it first"),

@@ -17,11 +17,11 @@ use crate::board::machine::store::{self, Aside, Store};
 use crate::data_dir::{DataDir, FIXTURES, Marker};
 use crate::error::Fault;
 use crate::server::{DatedRevision, record_restore};
-use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
+use crate::terminal::{Result, failure};
 
 /// Puts the chosen store into `place`, and leaves the `present` one, in `from`, as it is.
-pub fn fill(place: &Place, step: DiskAction, from: &DataDir, present: &Store, disk: &Store) -> Result<(), Exit> {
+pub fn fill(place: &Place, step: DiskAction, from: &DataDir, present: &Store, disk: &Store) -> Result<()> {
     let to = DataDir::at(&place.dir);
     place.create()?;
     folder::remove(&to.moved_link())?;
@@ -44,7 +44,7 @@ pub fn fill(place: &Place, step: DiskAction, from: &DataDir, present: &Store, di
 }
 
 /// Takes the `present` store out of service, and points the service at `place`.
-pub fn commit(place: &Place, service: &Service, present: &Store) -> Result<(), Exit> {
+pub fn commit(place: &Place, service: &Service, present: &Store) -> Result<()> {
     if service.config.data_dir.exists() {
         store::block_empty_start(&service.config.data_dir)?;
         let link = service.config.dirs().moved_link();
@@ -57,7 +57,7 @@ pub fn commit(place: &Place, service: &Service, present: &Store) -> Result<(), E
 }
 
 /// Points the stopped service, which has no store, at `place`. The caller fills that.
-pub fn relocate_without_store(place: &Place, service: &Service) -> Result<(), Exit> {
+pub fn relocate_without_store(place: &Place, service: &Service) -> Result<()> {
     place.create()?;
     place.give_to_service()?;
     place.configure(service)?;
@@ -70,7 +70,7 @@ fn move_aside(data_dir: &Path, store: &Store) -> Result<(), Fault> {
 }
 
 /// The copy gets its name only once it is durable and verified.
-fn copy(from: &DataDir, to: &DataDir, original: &Store) -> Result<(), Exit> {
+fn copy(from: &DataDir, to: &DataDir, original: &Store) -> Result<()> {
     let staging = Staging::create(&to.root, None)?;
     let copied = with_elapsed("Copying the store", || {
         let dir = File::open(&to.root)?;
@@ -85,7 +85,7 @@ fn copy(from: &DataDir, to: &DataDir, original: &Store) -> Result<(), Exit> {
     let copy = Store::of_member(&staging.member)?;
     let last_index = |store: &Store| store.intact().map(|store| store.last_index);
     if !is_copy(original, &copy) || last_index(original) != last_index(&copy) {
-        return Err(Exit::error(format!("the copy in {} differs from the store: check the disk", to.root.display())));
+        return Err(failure(format!("the copy in {} differs from the store", to.root.display())).remedy("check the disk"));
     }
     // The next start replaces a damaged copy.
     Attachments::load(&from.carried_files()).unwrap_or_default().store(&to.carried_files())?;

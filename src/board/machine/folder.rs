@@ -9,7 +9,7 @@ use crate::config::CLUSTER_RECORD_FILES;
 use crate::error::Fault;
 use crate::host::unix_time;
 use crate::pending_file::{PendingFile, parent, sync_dir};
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 pub const CA_CERT: &str = "ca.crt";
 pub const CA_KEY: &str = "ca.key";
@@ -36,18 +36,18 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 pub const NOTICE: &str = "# Written by `bramble cluster`, which overwrites changes.";
 
 /// Creates the first board's folder, and records that its cluster cannot exist yet. Call it only when creating the CA.
-pub fn write_creation_time(dir: &Path) -> Result<(), Exit> {
+pub fn write_creation_time(dir: &Path) -> Result<()> {
     create_dir(dir, 0o700)?;
     write(&dir.join(CREATED), &format!("{}\n", unix_time().as_millis()))
 }
 
 /// The text of a small file.
-pub fn read(path: &Path) -> Result<String, Exit> {
-    read_if_exists(path)?.ok_or_else(|| Exit::error(format!("{} does not exist", path.display())))
+pub fn read(path: &Path) -> Result<String> {
+    read_if_exists(path)?.ok_or_else(|| failure(format!("{} does not exist", path.display())))
 }
 
 /// The text of a small file, or `None` if it does not exist.
-pub fn read_if_exists(path: &Path) -> Result<Option<String>, Exit> {
+pub fn read_if_exists(path: &Path) -> Result<Option<String>> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
         Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
@@ -58,18 +58,18 @@ pub fn read_if_exists(path: &Path) -> Result<Option<String>, Exit> {
 
 /// Replaces a file atomically and durably, unless it already holds `text`. A `.key` file gets mode 0600, and any other
 /// 0644, whatever the umask. Missing directories are created.
-pub fn write(path: &Path, text: &str) -> Result<(), Exit> {
+pub fn write(path: &Path, text: &str) -> Result<()> {
     let is_key = path.extension().is_some_and(|extension| extension == "key");
     write_with_mode(path, text.as_bytes(), if is_key { 0o600 } else { 0o644 })
 }
 
 /// Like [`write()`], for a file that may hold secrets.
-pub fn write_private(path: &Path, text: &str) -> Result<(), Exit> {
+pub fn write_private(path: &Path, text: &str) -> Result<()> {
     write_with_mode(path, text.as_bytes(), 0o600)
 }
 
 /// Like [`write()`], with the file's `mode`.
-pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<(), Exit> {
+pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<()> {
     let has_mode = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o777 == mode);
     if has_mode && fs::read(path).is_ok_and(|present| present == contents) {
         return Ok(());
@@ -86,12 +86,12 @@ pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<(), Ex
 }
 
 /// Removes a file durably, if it exists.
-pub fn remove(path: &Path) -> Result<(), Exit> {
+pub fn remove(path: &Path) -> Result<()> {
     if remove_unsynced(path)? { Ok(sync_dir(parent(path))?) } else { Ok(()) }
 }
 
 /// Removes a file without syncing its directory. Returns whether it existed.
-pub fn remove_unsynced(path: impl AsRef<Path>) -> Result<bool, Exit> {
+pub fn remove_unsynced(path: impl AsRef<Path>) -> Result<bool> {
     let path = path.as_ref();
     match fs::remove_file(path) {
         Ok(()) => Ok(true),
@@ -101,7 +101,7 @@ pub fn remove_unsynced(path: impl AsRef<Path>) -> Result<bool, Exit> {
 }
 
 /// Creates a directory durably if it is missing, and gives it `mode`.
-pub fn create_dir(path: &Path, mode: u32) -> Result<(), Exit> {
+pub fn create_dir(path: &Path, mode: u32) -> Result<()> {
     let created = DirBuilder::new().recursive(true).mode(mode).create(path);
     let created = created.and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)));
     created.map_err(|error| Fault::io("create", path, &error))?;
@@ -109,11 +109,11 @@ pub fn create_dir(path: &Path, mode: u32) -> Result<(), Exit> {
 }
 
 /// Locks a directory against a second command, until the result is dropped.
-pub fn lock(dir: &Path) -> Result<File, Exit> {
+pub fn lock(dir: &Path) -> Result<File> {
     let file = File::open(dir).map_err(|error| Fault::io("open", dir, &error))?;
     match file.try_lock() {
         Err(fs::TryLockError::WouldBlock) => {
-            Err(Exit::error("another `bramble cluster`, `k3s`, `restore` or `backup` command is running: wait for it"))
+            Err(failure("another `bramble cluster`, `k3s`, `restore` or `backup` command is running").remedy("wait for it"))
         }
         // Some network file systems cannot lock a directory.
         Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(file),

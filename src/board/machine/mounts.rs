@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::folder;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// One line of fstab(5), whose format the kernel's list shares.
 #[derive(Clone, Debug, Default)]
@@ -27,12 +27,12 @@ pub struct Mounts(pub Vec<Mount>);
 
 impl Mounts {
     /// The current mounts.
-    pub fn current() -> Result<Mounts, Exit> {
+    pub fn current() -> Result<Mounts> {
         Ok(Mounts::parse(&folder::read(Path::new("/proc/self/mounts"))?))
     }
 
     /// The mounts in `/etc/fstab`.
-    pub fn configured() -> Result<Mounts, Exit> {
+    pub fn configured() -> Result<Mounts> {
         Ok(Mounts::parse(&folder::read_if_exists(Path::new("/etc/fstab"))?.unwrap_or_default()))
     }
 

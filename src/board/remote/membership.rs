@@ -18,7 +18,7 @@ use crate::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
     StatusRequest,
 };
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time limit of one request.
@@ -147,22 +147,22 @@ impl Quorum {
     }
 
     /// Makes `this` board, which has no store, a member that has not started yet.
-    pub fn admit(&mut self, roster: &Roster, this: &Board) -> Result<(), Exit> {
+    pub fn admit(&mut self, roster: &Roster, this: &Board) -> Result<()> {
         self.converge(&|members| admission_step(roster, this, members))
     }
 
     /// Makes the running member `id` of `this` board a voter that other boards can reach.
-    pub fn complete(&mut self, this: &Board, id: u64) -> Result<(), Exit> {
+    pub fn complete(&mut self, this: &Board, id: u64) -> Result<()> {
         self.converge(&|members| match members.iter().find(|member| member.id == id) {
             Some(member) if member.is_learner => Ok(Some(MemberChange::Promote(id))),
             Some(member) if members.len() == 1 => Ok(peer_url_step(member, this)),
             Some(_) => Ok(None),
-            None => Err(Exit::error(format!("this board's member, {id:x}, has been removed from the cluster: {SEE_LOG}"))),
+            None => Err(failure(format!("this board's member, {id:x}, has been removed from the cluster")).remedy(SEE_LOG)),
         })
     }
 
     /// Removes the member `id`, which may be running.
-    pub fn remove(&mut self, id: u64) -> Result<(), Exit> {
+    pub fn remove(&mut self, id: u64) -> Result<()> {
         let dismiss = |member: &Member| MemberChange::Dismiss(Box::new(member.clone()));
         self.converge(&|members| Ok(members.iter().find(|member| member.id == id).map(dismiss)))
     }
@@ -180,7 +180,7 @@ impl Quorum {
 
     /// Takes steps until `next` has none. Every attempt starts from a new member list, because a request that failed may
     /// still have been applied.
-    pub fn converge(&mut self, next: &NextStep<'_>) -> Result<(), Exit> {
+    pub fn converge(&mut self, next: &NextStep<'_>) -> Result<()> {
         let mut current = None;
         let mut since = Instant::now();
         loop {
@@ -202,7 +202,8 @@ impl Quorum {
                 _ => (CHANGE_TIMEOUT, "start or replace the members that are down"),
             };
             if since.elapsed() > timeout {
-                return Err(Exit::error(format!("cannot change the members: {why}. To continue, {remedy}, and run this again")));
+                return Err(failure(format!("cannot change the members: {why}"))
+                    .remedy(format!("To continue, {remedy}, and run this again")));
             }
             sleep(RETRY_DELAY);
         }
@@ -227,16 +228,18 @@ impl Quorum {
 }
 
 /// Chooses the next step for a member list. `None` means that the goal is reached.
-pub type NextStep<'a> = dyn Fn(&[Member]) -> Result<Option<MemberChange>, Exit> + 'a;
+pub type NextStep<'a> = dyn Fn(&[Member]) -> Result<Option<MemberChange>> + 'a;
 
 /// Reports a step before its first attempt. Fails if it would remove a running member.
-fn announce(step: &MemberChange) -> Result<(), Exit> {
+fn announce(step: &MemberChange) -> Result<()> {
     match step {
         MemberChange::SetPeerUrl(id, url) => println_escaped!("Changing the peer URL of member {id:x} to {url}."),
         MemberChange::Remove(member) => {
             let Member { id, name, peer_ur_ls, .. } = &**member;
             if peer_ur_ls.iter().any(|url| Url::parse(url).is_ok_and(|url| is_listening(&url.host) == Ok(true))) {
-                return Err(Exit::error(format!("{name} is still running, and only a dead member is replaced: stop it first")));
+                return Err(
+                    failure(format!("{name} is still running, and only a dead member is replaced")).remedy("stop it first")
+                );
             }
             println_escaped!("Removing the dead member {name} ({id:x}).");
         }
@@ -254,10 +257,10 @@ fn peer_url_step(member: &Member, board: &Board) -> Option<MemberChange> {
 }
 
 /// The next step towards making `this` board, which has no store, a member that has not started yet.
-pub fn admission_step(roster: &Roster, this: &Board, members: &[Member]) -> Result<Option<MemberChange>, Exit> {
+pub fn admission_step(roster: &Roster, this: &Board, members: &[Member]) -> Result<Option<MemberChange>> {
     if let [only] = members {
         let Some(board) = roster.get(&only.name) else {
-            return Err(Exit::error(format!("the cluster's only member, {}, is not one of this folder's boards", only.name)));
+            return Err(failure(format!("the cluster's only member, {}, is not one of this folder's boards", only.name)));
         };
         if let Some(step) = peer_url_step(only, board) {
             return Ok(Some(step));
@@ -274,10 +277,8 @@ pub fn admission_step(roster: &Roster, this: &Board, members: &[Member]) -> Resu
         // A member publishes its name at its first start.
         Some(member) if member.name.is_empty() => Ok(None),
         Some(member) if member.is_learner => remove(member),
-        Some(_) => Err(Exit::error(format!(
-            "{name} is already a member, but this board does not have its store. Mount its disk, or run `bramble cluster \
-             replace {name} --ssh`"
-        ))),
+        Some(_) => Err(failure(format!("{name} is already a member, but this board does not have its store"))
+            .remedy(format!("Mount its disk, or run `bramble cluster replace {name} --ssh`"))),
     }
 }
 
@@ -293,7 +294,7 @@ mod tests {
     fn step(replaces: &[&str], members: &[Member]) -> Result<Option<MemberChange>, String> {
         let roster = Roster { boards: ["a", "b", "c"].map(|name| Board::parse(name).unwrap()).into() };
         let this = Board { replaces: replaces.iter().map(|&name| name.into()).collect(), ..roster.boards[2].clone() };
-        admission_step(&roster, &this, members).map_err(|exit| exit.text)
+        admission_step(&roster, &this, members).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::{fs, thread};
 use crate::board::machine::folder;
 use crate::escape::{is_plain_word, shell_word, single_quoted};
 use crate::go::quote;
-use crate::terminal::Exit;
+use crate::terminal::{Result, misuse};
 
 /// Starts the line with which the remote shell reports the directory. Login scripts may print other lines.
 const COPIED: &str = "bramble-copied ";
@@ -50,10 +50,10 @@ struct RemoteFolder {
 
 impl Ssh {
     /// Validates `--ssh-user`.
-    pub fn new(is_enabled: bool, user: Option<&str>) -> Result<Ssh, Exit> {
+    pub fn new(is_enabled: bool, user: Option<&str>) -> Result<Ssh> {
         match user {
             Some(user) if user.contains('/') || !is_plain_word(user) => {
-                Err(Exit::bad_args(format!("--ssh-user {} is not a user name: use letters, digits and . _ -", quote(user))))
+                Err(misuse(format!("--ssh-user {} is not a user name", quote(user))).remedy("use letters, digits and . _ -"))
             }
             _ => Ok(Ssh { is_enabled, user: user.map(str::to_owned) }),
         }
@@ -170,7 +170,7 @@ pub fn folder_files(dir: &Path) -> Result<Vec<(String, String)>, String> {
         // The commands write only plain names. An editor's swap or backup file is left out.
         let name = entry.file_name().into_string().ok().filter(|name| is_plain_word(name) && !name.starts_with('.'));
         if let Some(name) = name.filter(|_| entry.path().is_file()) {
-            files.push((name, folder::read(&entry.path()).map_err(|exit| exit.text)?));
+            files.push((name, folder::read(&entry.path()).map_err(|error| error.cause)?));
         }
     }
     Ok(files)

@@ -17,8 +17,8 @@ use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::escape::shell_word;
 use crate::server::{DatedRevision, REVISION_LIMIT_32_BIT};
-use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
+use crate::terminal::{CommandError, Result, failure};
 
 /// The age in the example of `--at`.
 const EXAMPLE_AGE: &str = "10m";
@@ -49,10 +49,10 @@ impl Candidate {
         request: &RestoreArgs,
         service: &Service,
         reader: &Reader,
-    ) -> Result<Option<Candidate>, Exit> {
+    ) -> Result<Option<Candidate>> {
         match source {
             Source::Scheduled(_) => {
-                let timeline = timeline.map_err(|fault| Exit::error(format!("{fault}{}", salvage_hint(present, service))))?;
+                let timeline = timeline.map_err(|fault| failure(format!("{fault}{}", salvage_hint(present, service))))?;
                 let timeline = &timeline.expect("a destination has a timeline");
                 Candidate::newest(Histories { timeline, present, ledger, config: &service.config, reader }, request, service)
             }
@@ -64,7 +64,7 @@ impl Candidate {
             }
             Source::Store(dir) if *dir == service.config.data_dir => Candidate::present_store(present, service),
             Source::Store(dir) => Candidate::other_store(dir, reader).map(Some),
-            Source::Stream(path) => Err(Exit::error(format!("the name of {path:?} is not UTF-8: rename the file"))),
+            Source::Stream(path) => Err(failure(format!("the name of {path:?} is not UTF-8")).remedy("rename the file")),
         }
     }
 
@@ -79,7 +79,7 @@ impl Candidate {
         }
     }
 
-    fn newest(histories: Histories<'_>, request: &RestoreArgs, service: &Service) -> Result<Option<Candidate>, Exit> {
+    fn newest(histories: Histories<'_>, request: &RestoreArgs, service: &Service) -> Result<Option<Candidate>> {
         let Timeline { destination, chains } = histories.timeline;
         let candidate = match histories.search(request)? {
             Found::Backup(file, checked) => {
@@ -114,19 +114,16 @@ impl Candidate {
         present: &Present,
         service: &Service,
         reader: &Reader,
-    ) -> Result<Candidate, Exit> {
+    ) -> Result<Candidate> {
         let Timeline { destination, chains } = timeline;
         let location = destination.locate(name);
         let chain = chains.iter().find(|chain| chain.full.name == name);
         let checked = match at {
             None => reader.open(destination, name)?,
             Some(_) => {
-                let timeline = timeline.only(name).ok_or_else(|| Exit::error(format!("{location} does not exist")))?;
+                let timeline = timeline.only(name).ok_or_else(|| failure(format!("{location} does not exist")))?;
                 let choice = timeline.choose_or_refuse(&Selection { at, ..Selection::default() }, &Asker::default())?;
-                reader
-                    .replay(&timeline, &choice)?
-                    .ok_or_else(|| Exit::error(format!("cannot restore {location}: it is damaged")))?
-                    .1
+                reader.replay(&timeline, &choice)?.ok_or_else(|| failure(format!("cannot restore {location}: it is damaged")))?.1
             }
         };
         let revision = checked.contents.revision;
@@ -149,7 +146,7 @@ impl Candidate {
         Ok(candidate)
     }
 
-    fn other_store(dir: &Path, reader: &Reader) -> Result<Candidate, Exit> {
+    fn other_store(dir: &Path, reader: &Reader) -> Result<Candidate> {
         let state = with_elapsed("Reading the store", || MemberState::read(dir, None, &reader.scratch))?;
         let contents = Contents { revision: state.revision, keys: state.keys };
         let mut lines = vec![format!("Restoring: the store in {}, {}", dir.display(), describe(contents))];
@@ -163,15 +160,15 @@ impl Candidate {
         Ok(Candidate { backup: Some(checked), rolls_forward: false, state, file: None, listed: Vec::new(), lines })
     }
 
-    fn present_store(present: &Present, service: &Service) -> Result<Option<Candidate>, Exit> {
+    fn present_store(present: &Present, service: &Service) -> Result<Option<Candidate>> {
         let (contents, losses) = match present {
             Present::Corrupt { contents, losses, .. } | Present::RolledForward { contents, losses } => {
                 (*contents, if losses.is_empty() { vec!["nothing".to_owned()] } else { losses.clone() })
             }
             Present::Salvaged(contents) => (*contents, vec!["what the interrupted run has reported".to_owned()]),
             Present::Intact(_) => return report_nothing_to_restore(present, service).map(|()| None),
-            Present::Missing => return Err(Exit::error("there is no store to salvage. Name a backup")),
-            Present::Unreadable(why) => return Err(Exit::error(format!("cannot salvage the present store: {why}"))),
+            Present::Missing => return Err(failure("there is no store to salvage").remedy("Name a backup")),
+            Present::Unreadable(why) => return Err(failure(format!("cannot salvage the present store: {why}"))),
         };
         let rolls_forward = matches!(present, Present::RolledForward { .. });
         let origin = if rolls_forward { "the last backup and the present store's WAL" } else { "a salvage of the present store" };
@@ -232,7 +229,7 @@ fn report_present(present: &Present) {
     }
 }
 
-fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<(), Exit> {
+fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<()> {
     report_present(present);
     println_lossy!("Nothing to restore: the present store is the newest good state.");
     if service.is_stopped()? {
@@ -244,14 +241,13 @@ fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<(),
     Ok(())
 }
 
-fn no_backup(destination: &Destination, present: &Present, request: &RestoreArgs) -> Exit {
+fn no_backup(destination: &Destination, present: &Present, request: &RestoreArgs) -> CommandError {
     report_present(present);
     let selection =
         Some(request.selection()).filter(|flags| !flags.is_empty()).map_or(String::new(), |flags| format!(" for{flags}"));
-    Exit::error(format!(
-        "{destination} has no usable scheduled backup{selection}, and nothing was changed. Name the disk or bucket that has them, or one \
-         snapshot file, as in: sudo bramble restore /mnt/usb"
-    ))
+    failure(format!("{destination} has no usable scheduled backup{selection}"))
+        .unchanged()
+        .remedy("Name the disk or bucket that has them, or one snapshot file, as in: sudo bramble restore /mnt/usb")
 }
 
 fn salvage_hint(present: &Present, service: &Service) -> String {

@@ -20,7 +20,7 @@ use crate::board::machine::service::tuning::{METRICS, Tuning};
 use crate::error::Fault;
 use crate::pending_file::{parent, sync_dir};
 use crate::server::Bootstrap;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// The way in which an attached file is restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,9 +56,8 @@ pub struct Files {
 
 impl Files {
     /// Compares the carried files with the board's. A k3s with another datastore keeps its files, which that datastore needs.
-    pub fn plan(service: &Service, state: Incoming<'_>) -> Result<Files, Exit> {
-        let k3s =
-            Installation::read().map_err(|Exit { text, .. }| Exit::error(format!("{text}. Correct that, or add --no-files")))?;
+    pub fn plan(service: &Service, state: Incoming<'_>) -> Result<Files> {
+        let k3s = Installation::read().map_err(|error| error.remedy("Correct that, or add --no-files"))?;
         let mut plan = Files::without_files(service, state);
         plan.plan_kubeadm_and_others(state.carried)?;
         let tokens = k3s.tokens(state.carried);
@@ -94,13 +93,13 @@ impl Files {
     }
 
     /// The plan that lets `k3s` start on the state, whatever datastore it has had.
-    pub fn for_k3s(k3s: &Installation, state: Incoming<'_>) -> Result<Files, Exit> {
+    pub fn for_k3s(k3s: &Installation, state: Incoming<'_>) -> Result<Files> {
         let mut plan = Files::default();
         plan.plan_k3s(k3s, state, false)?;
         Ok(plan)
     }
 
-    fn plan_kubeadm_and_others(&mut self, carried: &[Attachment]) -> Result<(), Exit> {
+    fn plan_kubeadm_and_others(&mut self, carried: &[Attachment]) -> Result<()> {
         // A board with the same CA has valid certificates of its own, perhaps renewed, and the backup may be another board's.
         let ca = Path::new(KUBEADM_PKI).join("ca.crt");
         let has_same_ca = carried.iter().any(|file| file.path() == ca && fs::read(&ca).is_ok_and(|own| own == file.contents()));
@@ -114,7 +113,7 @@ impl Files {
         Ok(())
     }
 
-    fn plan_k3s(&mut self, k3s: &Installation, state: Incoming<'_>, is_extracted: bool) -> Result<(), Exit> {
+    fn plan_k3s(&mut self, k3s: &Installation, state: Incoming<'_>, is_extracted: bool) -> Result<()> {
         let recovery = k3s.tokens(state.carried).recovery(key_of(state.bootstrap), is_extracted);
         let record = K3sRecord::find(state.carried);
         let is_successor = state.is_same_node || record.as_ref().is_some_and(|record| record.is_single);
@@ -143,11 +142,11 @@ impl Files {
         Ok(())
     }
 
-    fn add(&mut self, file: &Attachment, if_missing: FileAction, if_different: Option<FileAction>) -> Result<(), Exit> {
+    fn add(&mut self, file: &Attachment, if_missing: FileAction, if_different: Option<FileAction>) -> Result<()> {
         let action = match fs::read(file.path()) {
             Ok(own) => if_different.filter(|_| own != file.contents()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(if_missing),
-            Err(error) => return Err(Exit::error(format!("{}, or add --no-files", Fault::io("read", file.path(), &error)))),
+            Err(error) => return Err(failure(format!("{}, or add --no-files", Fault::io("read", file.path(), &error)))),
         };
         self.files.extend(action.map(|action| (file.clone(), action)));
         Ok(())
@@ -187,7 +186,7 @@ impl Files {
     }
 
     /// Writes the files, and the settings of the stopped service.
-    pub fn put_back(&self, service: &Service) -> Result<(), Exit> {
+    pub fn put_back(&self, service: &Service) -> Result<()> {
         if let Some(tuning) = &self.tuning {
             tuning.clone().without_busy_listener().write(service)?;
         }
@@ -211,7 +210,7 @@ impl Files {
     }
 
     /// Makes the service's backups carry the state's token. The old store must have been moved aside, with its own copy.
-    pub fn update_carried(&self, service: &Service) -> Result<(), Exit> {
+    pub fn update_carried(&self, service: &Service) -> Result<()> {
         if self.k3s_files.is_empty() {
             return Ok(());
         }
@@ -251,7 +250,7 @@ fn is_blank(file: &Attachment) -> bool {
 }
 
 /// Writes a file durably. A different file at `path` is renamed.
-fn write(path: &Path, carried: &Attachment) -> Result<(), Exit> {
+fn write(path: &Path, carried: &Attachment) -> Result<()> {
     let contents = carried.contents();
     if fs::read(path).is_ok_and(|own| own == contents) {
         return Ok(());

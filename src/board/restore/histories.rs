@@ -9,7 +9,7 @@ use super::source::{Checked, Reader};
 use super::text::{age, describe};
 use crate::backup::{Answer, Asker, BackupFile, Choice, Ledger, Origin, Timeline};
 use crate::config::Config;
-use crate::terminal::{Exit, choose, label};
+use crate::terminal::{Result, choose, failure, label};
 
 /// The most histories that a report names beside the chosen one.
 const MAX_ALTERNATIVES: usize = 3;
@@ -35,7 +35,7 @@ pub enum Found {
 
 impl Histories<'_> {
     /// Chooses among the backups that `request` allows and, unless it names a history or a moment, the present store.
-    pub fn search(self, request: &RestoreArgs) -> Result<Found, Exit> {
+    pub fn search(self, request: &RestoreArgs) -> Result<Found> {
         let store = self.present.contents().filter(|_| request.history.is_none() && request.at.is_none()).map(|contents| {
             Incumbent { contents, has_losses: self.present.has_losses(), origin: self.ledger.origin(), skips: &self.ledger.skips }
         });
@@ -49,9 +49,7 @@ impl Histories<'_> {
             Answer::Ambiguous(options) if options.iter().all(is_replaced) => Ok(Found::Store),
             Answer::Ambiguous(options) => self.ask(options, store.as_ref(), request),
             Answer::None(_) if self.timeline.chains.is_empty() => Ok(self.without_backup(store.as_ref())),
-            Answer::None(why) => {
-                Err(Exit::error(format!("cannot restore from {}: {why}. Nothing was changed", self.timeline.destination)))
-            }
+            Answer::None(why) => Err(failure(format!("cannot restore from {}: {why}", self.timeline.destination)).unchanged()),
         }
     }
 
@@ -89,7 +87,7 @@ impl Histories<'_> {
         choice.history.0.last().is_some_and(|chain| self.ledger.has(&chain.full))
     }
 
-    fn compare(self, choice: Choice<'_>, store: Option<&Incumbent<'_>>, request: &RestoreArgs) -> Result<Found, Exit> {
+    fn compare(self, choice: Choice<'_>, store: Option<&Incumbent<'_>>, request: &RestoreArgs) -> Result<Found> {
         let end = choice.end();
         let is_peer = is_own(&end, self.config) && !end.is_of(&self.config.name);
         // An old image of the card knows the history, but not its later backups.
@@ -121,7 +119,7 @@ impl Histories<'_> {
     }
 
     /// Lists the present store and the histories, and returns the one that the operator chooses.
-    fn ask(self, mut options: Vec<Choice<'_>>, store: Option<&Incumbent<'_>>, request: &RestoreArgs) -> Result<Found, Exit> {
+    fn ask(self, mut options: Vec<Choice<'_>>, store: Option<&Incumbent<'_>>, request: &RestoreArgs) -> Result<Found> {
         let store = store.filter(|store| store.contents.keys > 0);
         println_lossy!("Several histories could be meant:");
         if let Some(store) = store {
@@ -155,7 +153,7 @@ impl Histories<'_> {
                 ..=1 => "several histories could be meant".to_owned(),
                 _ => format!("{} has the backups of {}", self.timeline.destination, Vec::from_iter(members).join(", ")),
             };
-            return Err(Exit::error(format!("{problem}. Nothing was changed. Run one of the commands above")));
+            return Err(failure(problem).unchanged().remedy("Run one of the commands above"));
         }
         match choose(first + options.len())?.checked_sub(first) {
             Some(index) => self.reader.replay(self.timeline, &options[index]).map(found),

@@ -18,7 +18,7 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::{RESTORE_BACKUP, RESTORE_COMMAND, RESTORE_DIR, RESTORE_REVISION, RESTORE_UNFINISHED, SALVAGE};
 use crate::pending_file::sync_dir;
 use crate::server::DatedRevision;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// The record of the last restore.
 pub struct LastRestore {
@@ -47,12 +47,12 @@ impl LastRestore {
 }
 
 /// Creates the directory of the journal.
-pub fn create() -> Result<(), Exit> {
+pub fn create() -> Result<()> {
     folder::create_dir(Path::new(RESTORE_DIR), 0o700)
 }
 
 /// Records a restore that is about to replace the store. `revision` must exceed that of the old store.
-pub fn begin(source: &Source, request: &RestoreArgs, file: Option<&BackupFile>, revision: i64) -> Result<(), Exit> {
+pub fn begin(source: &Source, request: &RestoreArgs, file: Option<&BackupFile>, revision: i64) -> Result<()> {
     folder::write(Path::new(RESTORE_REVISION), &format!("{revision}\n"))?;
     folder::write(Path::new(RESTORE_BACKUP), file.map_or("", |file| &file.name))?;
     folder::write(Path::new(RESTORE_COMMAND), &(request.command() + if request.consent.yes { " --yes" } else { "" }))?;
@@ -74,13 +74,13 @@ fn label(source: &Source, request: &RestoreArgs) -> String {
 }
 
 /// Removes a salvage that no longer stands for the old store.
-pub fn remove_salvage() -> Result<(), Exit> {
+pub fn remove_salvage() -> Result<()> {
     folder::remove_unsynced(SALVAGE)?;
     Ok(sync_dir(Path::new(RESTORE_DIR))?)
 }
 
 /// Records that the restored store serves. If a power cut undoes this, the next run merely repeats the start.
-pub fn finish() -> Result<(), Exit> {
+pub fn finish() -> Result<()> {
     remove_salvage()?;
     folder::remove_unsynced(RESTORE_UNFINISHED).map(drop)
 }

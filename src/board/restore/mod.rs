@@ -32,7 +32,7 @@ use super::backup::Resumption;
 use super::machine::service::Service;
 use crate::backup::{BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
 use crate::terminal::progress::with_progress;
-use crate::terminal::{Consent, Exit, confirm};
+use crate::terminal::{Consent, Result, confirm, misuse};
 use candidate::Candidate;
 use journal::LastRestore;
 use present::Present;
@@ -44,20 +44,20 @@ pub use files::{Files, Incoming, keep_aside};
 pub use journal::unfinished_command;
 
 /// Runs the command. `identities` are the keys in the request's files.
-pub fn run(request: &RestoreArgs, identities: Identities) -> Result<(), Exit> {
+pub fn run(request: &RestoreArgs, identities: Identities) -> Result<()> {
     let mut opened = Service::open("restore")?;
     let service = &opened;
     service.check_disk_is_mounted()?;
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
     let source = source::resolve(request.source.as_deref(), service)?;
-    source.check(&request.to_selection()).map_err(Exit::bad_args)?;
+    source.check(&request.to_selection()).map_err(misuse)?;
     let journal = LastRestore::read();
     // If the store were read first, a running member's own log could seem newer than it.
     let timeline = source.destination().map(|destination| Timeline::list(destination, None, &reader.identities)).transpose();
     let (mut present, ledger) = match Present::inspect(&service.config, reader) {
         // The operator has chosen the state, and the present store is only moved aside.
-        Err(exit) if matches!(source, Source::File(..)) || request.history.is_some() || request.at.is_some() => {
-            println_escaped!("Warning: {}.", exit.text);
+        Err(error) if matches!(source, Source::File(..)) || request.history.is_some() || request.at.is_some() => {
+            println_escaped!("Warning: {error}.");
             (Present::Unreadable("it could not be inspected".into()), Ledger::default())
         }
         inspected => inspected?,
@@ -75,7 +75,7 @@ pub fn run(request: &RestoreArgs, identities: Identities) -> Result<(), Exit> {
         return if dry_run { Ok(()) } else { replace::start(service, resumption(journal::restored_file().as_ref())) };
     }
     match service.check_others_are_down() {
-        Err(refusal) if dry_run => println_escaped!("Note: a real run would refuse, because {}.", refusal.text),
+        Err(refusal) if dry_run => println_escaped!("Note: a real run would refuse, because {refusal}."),
         checked => checked?,
     }
     let Some(candidate) = Candidate::make(&source, timeline, &present, &ledger, request, service, reader)? else {
@@ -102,7 +102,7 @@ pub fn run(request: &RestoreArgs, identities: Identities) -> Result<(), Exit> {
 }
 
 /// Chooses the files to put back, and reports them.
-fn plan_files(candidate: &Candidate, request: &RestoreArgs, service: &Service) -> Result<Files, Exit> {
+fn plan_files(candidate: &Candidate, request: &RestoreArgs, service: &Service) -> Result<Files> {
     let Some(Checked { backup, .. }) = &candidate.backup else { return Ok(Files::default()) };
     let is_same_node = candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
     let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;

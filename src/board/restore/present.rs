@@ -8,7 +8,7 @@ use crate::board::machine::paths::SALVAGE;
 use crate::board::machine::store::{Store, Summary};
 use crate::config::Config;
 use crate::server::offline::Salvage;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// The state of the service's store.
 pub enum Present {
@@ -33,7 +33,7 @@ pub enum Present {
 
 impl Present {
     /// Inspects the store. Also returns its ledger, with the skips that the server has yet to record.
-    pub fn inspect(config: &Config, reader: &Reader) -> Result<(Present, Ledger), Exit> {
+    pub fn inspect(config: &Config, reader: &Reader) -> Result<(Present, Ledger)> {
         let store = Store::inspect(config)?;
         let mut ledger = Ledger::load(&config.dirs().member);
         if let Store::Intact(Summary { skips, .. }) | Store::Corrupt { skips, .. } = &store {
@@ -52,7 +52,7 @@ impl Present {
     }
 
     /// Improves on a salvage with losses, if the store's WAL continues its last backup in `source`.
-    pub fn or_rolled_forward(self, source: &Source, config: &Config, reader: &Reader) -> Result<Present, Exit> {
+    pub fn or_rolled_forward(self, source: &Source, config: &Config, reader: &Reader) -> Result<Present> {
         if !self.has_losses() && !matches!(self, Present::Unreadable(_)) {
             return Ok(self);
         }

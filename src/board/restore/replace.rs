@@ -28,8 +28,8 @@ use crate::board::machine::service::Service;
 use crate::board::machine::store::block_empty_start;
 use crate::server::offline::StoppedMember;
 use crate::server::{DatedRevision, record_restore};
-use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
+use crate::terminal::{CommandError, Result, failure};
 
 /// Stops the service, and carries out `candidate`.
 pub fn replace(
@@ -40,7 +40,7 @@ pub fn replace(
     files: &Files,
     traces: &Traces,
     reader: &Reader,
-) -> Result<(), Exit> {
+) -> Result<()> {
     let was_stopped = service.is_stopped()?;
     service.stop()?;
     let prepare = || {
@@ -54,7 +54,7 @@ pub fn replace(
         block_empty_start(&service.config.data_dir)?;
         Ok((state, revision))
     };
-    let (state, revision) = prepare().inspect_err(|_: &Exit| {
+    let (state, revision) = prepare().inspect_err(|_: &CommandError| {
         if !was_stopped {
             // The store is unchanged, and the first error is the one to report.
             _ = service.start();
@@ -66,7 +66,7 @@ pub fn replace(
     let restored = with_progress(|progress| state.backup.restore(&service.restore_config(), options, progress));
     let restored = restored.map_err(|fault| {
         let kept = old_store.map(|dir| format!(" The old store is in {}.", dir.display())).unwrap_or_default();
-        Exit::error(format!("cannot write the new store: {}.{kept} Remove the cause and run this command again", fault.cause()))
+        failure(format!("cannot write the new store: {}.{kept} Remove the cause and run this command again", fault.cause()))
     })?;
     record_restore(&service.config.data_dir, revision);
     for warning in &restored.warnings {
@@ -77,7 +77,7 @@ pub fn replace(
 }
 
 /// Starts the service on the restored store, resumes the backups and prints the next steps.
-pub fn start(service: &Service, resumption: Resumption) -> Result<(), Exit> {
+pub fn start(service: &Service, resumption: Resumption) -> Result<()> {
     let member = service.config.dirs().member;
     let device = || fs::metadata(&member).map(|metadata| metadata.dev()).ok();
     let written_to = device();
@@ -85,7 +85,7 @@ pub fn start(service: &Service, resumption: Resumption) -> Result<(), Exit> {
     refresh_or_warn(&service.config.dirs());
     service.start()?;
     if device() != written_to {
-        return Err(Exit::error("starting the service has mounted a disk over the restored store. Run this command again"));
+        return Err(failure("starting the service has mounted a disk over the restored store").remedy("Run this command again"));
     }
     println_lossy!("bramble.service serves the restored store.");
     // The next step that is printed below covers a failure.
@@ -98,12 +98,7 @@ pub fn start(service: &Service, resumption: Resumption) -> Result<(), Exit> {
 
 /// Returns the state to restore, and the revision of the stopped store, which may have had writes since it was inspected.
 /// A salvage starts from the last backup in `base`, if that is given.
-fn final_state(
-    service: &Service,
-    backup: Option<Checked>,
-    base: Option<&Source>,
-    reader: &Reader,
-) -> Result<(Checked, i64), Exit> {
+fn final_state(service: &Service, backup: Option<Checked>, base: Option<&Source>, reader: &Reader) -> Result<(Checked, i64)> {
     let config = &service.config;
     let salvage = Path::new(SALVAGE);
     let mut old_revision = 0;
@@ -113,7 +108,7 @@ fn final_state(
         let store = match base {
             Some(source) => {
                 let rolled = reader.roll_forward(source, &config.dirs()).map_err(OpenError::into_fault)?;
-                Ok(rolled.ok_or_else(|| Exit::error("the store has changed meanwhile. Run this command again"))?)
+                Ok(rolled.ok_or_else(|| failure("the store has changed meanwhile").remedy("Run this command again"))?)
             }
             None => with_elapsed("Reading the store", || member.salvage(false)),
         };

@@ -16,12 +16,12 @@ use crate::error::Fault;
 use crate::host::retry_as_owner;
 use crate::pending_file::parent;
 use crate::server::offline::Salvage;
-use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
+use crate::terminal::{Result, failure};
 
 /// Classifies the command's argument. Without one, the source is the service's backup destination. The service's own store is named
 /// as its configuration names it.
-pub fn resolve(argument: Option<&str>, service: &Service) -> Result<Source, Exit> {
+pub fn resolve(argument: Option<&str>, service: &Service) -> Result<Source> {
     let Some(text) = argument else { return Ok(Source::Scheduled(readable_destination(service))) };
     if Destination::is_url(text) {
         return Ok(Source::resolve(text, &environment(service))?);
@@ -62,17 +62,17 @@ pub struct Reader {
 
 impl Reader {
     /// Checks the file `name`.
-    pub fn open(&self, destination: &Destination, name: &str) -> Result<Checked, Exit> {
+    pub fn open(&self, destination: &Destination, name: &str) -> Result<Checked> {
         let checked =
             with_progress(|progress| Ok(Checked::new(destination.open_backup(name, self.options(), progress)?, progress)?));
         checked.map_err(|error| {
             let verb = if matches!(error, OpenError::Unusable(_)) { "restore" } else { "read" };
-            Exit::error(format!("cannot {verb} {}: {}", destination.locate(name), error.into_fault().cause()))
+            failure(format!("cannot {verb} {}: {}", destination.locate(name), error.into_fault().cause()))
         })
     }
 
     /// Replays and checks `choice`, and returns the state with its full backup. Returns `None` if all its backups are damaged.
-    pub fn replay(&self, timeline: &Timeline, choice: &Choice<'_>) -> Result<Option<(BackupFile, Checked)>, Exit> {
+    pub fn replay(&self, timeline: &Timeline, choice: &Choice<'_>) -> Result<Option<(BackupFile, Checked)>> {
         let opened = with_progress(|progress| timeline.open(choice, self.options(), progress));
         let Opened { state, damaged } = opened.map_err(OpenError::into_fault)?;
         for fault in damaged {
@@ -94,7 +94,7 @@ impl Reader {
     }
 
     /// Checks the file at `path`.
-    pub fn open_file(&self, path: &Path) -> Result<Checked, Exit> {
+    pub fn open_file(&self, path: &Path) -> Result<Checked> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         self.open(&Destination::Directory(parent(path).to_owned()), &name)
     }

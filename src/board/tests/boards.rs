@@ -176,9 +176,9 @@ impl Boards {
             remove: step.remove.clone(),
             folder,
         };
-        let (record, warnings) = facts.record().map_err(|exit| exit.text)?;
+        let (record, warnings) = facts.record().map_err(|error| error.to_string())?;
         let (action, question) =
-            facts.decide(&record.roster, || Ok(Store::Intact(self.summary(at)))).map_err(|exit| exit.text)?;
+            facts.decide(&record.roster, || Ok(Store::Intact(self.summary(at)))).map_err(|error| error.to_string())?;
         if matches!(question, Some(Question::FoundEmpty | Question::GiveUp(_))) {
             return Err(format!("{question:?}"));
         }
@@ -247,7 +247,7 @@ impl Boards {
     fn join(&mut self, at: usize, board: &Board, folder: &Folder, cluster: &ClusterView) -> Result<(), String> {
         let mut members = cluster.members.clone();
         let id = self.next_id();
-        while let Some(step) = admission_step(&folder.record.roster, board, &members).map_err(|exit| exit.text)? {
+        while let Some(step) = admission_step(&folder.record.roster, board, &members).map_err(|error| error.to_string())? {
             match step {
                 MemberChange::Remove(dead) if number(&dead.name) != at && self.running(number(&dead.name)).is_some() => {
                     return Err("still running".into());
@@ -269,7 +269,7 @@ impl Boards {
         let is_reachable = |folder: &Folder| self.find(&folder.board.addresses[0]) == Some(at);
         let folder = self.hosts[at].installed.clone().filter(is_reachable).filter(|_| !self.has_quorum(at)).ok_or("refused")?;
         let Others::Running(cluster) = self.others(&folder) else { return Err("no quorum".into()) };
-        if rejoin::decide(&self.summary(at), None, &folder.board, &cluster).map_err(|exit| exit.text)? != Fate::Replace {
+        if rejoin::decide(&self.summary(at), None, &folder.board, &cluster).map_err(|error| error.to_string())? != Fate::Replace {
             return Err("not confirmed".into());
         }
         assert!(
@@ -297,7 +297,7 @@ impl Boards {
             }
         };
         let others: Vec<Probe> = self.responding_peers(folder).into_iter().map(probe).collect();
-        check_quorum_is_lost(&probe(at), &others, false).map_err(|exit| exit.text)?;
+        check_quorum_is_lost(&probe(at), &others, false).map_err(|error| error.to_string())?;
         self.hosts.iter_mut().for_each(|host| host.is_stopped = true);
         self.new_store(at, self.cluster(at).has_data);
         self.start(at);

@@ -46,7 +46,7 @@ impl Laptop {
         let inspect = |address: &str| boards.inspect(address);
         let survey =
             if run.has_ssh { explore(command.addresses(&self.directory), &self.directory, &inspect) } else { Survey::new() };
-        let plan = plan(command, &self.directory, &survey).map_err(|exit| exit.text)?;
+        let plan = plan(command, &self.directory, &survey).map_err(|error| error.to_string())?;
         let is_seen = |at: &usize| {
             survey
                 .get(&boards.hosts[*at].address)

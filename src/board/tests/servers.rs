@@ -311,7 +311,7 @@ fn reports_at(stages: [Stage; 3]) -> Vec<Report> {
 fn stores_that_the_owner_has_both_started_are_refused() {
     let reports = reports_at([Stage::Releasing, Stage::Started, Stage::Drained]);
     for goal in GOALS {
-        assert!(plan::check(&NAMES[..3], &reports, goal).unwrap_err().contains("started by hand"));
+        assert!(plan::check(&NAMES[..3], &reports, goal).unwrap_err().cause.contains("started by hand"));
     }
 }
 
@@ -338,7 +338,10 @@ fn servers_with_other_settings_or_datastores_are_refused() {
     let mut reports = reports_at([Stage::Bramble; 3]);
     reports[2].server.as_mut().unwrap().critical.push(("embedded-registry".into(), "true".into()));
     assert!(
-        plan::check(&NAMES[..3], &reports, Direction::Leave).unwrap_err().contains("embedded-registry differs between a and c")
+        plan::check(&NAMES[..3], &reports, Direction::Leave)
+            .unwrap_err()
+            .cause
+            .contains("embedded-registry differs between a and c")
     );
-    assert!(plan::check(&NAMES[..3], &reports, Direction::Switch).unwrap_err().contains("k3s on a has a datastore"));
+    assert!(plan::check(&NAMES[..3], &reports, Direction::Switch).unwrap_err().cause.contains("k3s on a has a datastore"));
 }

@@ -115,9 +115,10 @@ impl Run for Cluster {
             Subcommand::Status(ClusterStatus { check }) => Status { check }.run(line),
             _ if Format::requested(line)? != Format::Simple => Err(Exit::bad_feature("cluster supports only --write-out=simple")),
             Subcommand::Init(init) => init.run(&Command::Init(parse_boards(&init.boards)?)),
-            Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => {
-                install::install(&lossless::path(&folder), &install::InstallArgs { new_cluster, no_wait, remove, yes, dry_run })
-            }
+            Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => Ok(install::install(
+                &lossless::path(&folder),
+                &install::InstallArgs { new_cluster, no_wait, remove, yes, dry_run },
+            )?),
             Subcommand::Add(add) => add.run(&Command::Add(parse_boards(&add.boards)?)),
             Subcommand::Replace(replace) => {
                 let successor = replace.board.as_deref().map(Board::parse).transpose().map_err(Exit::bad_args)?;
@@ -130,12 +131,12 @@ impl Run for Cluster {
             Subcommand::Move(moved) => moved.run(&Command::Move(parse_boards(&moved.boards)?)),
             Subcommand::Remove(remove) if remove.boards.is_empty() => Err(Exit::bad_args("name at least one board")),
             Subcommand::Remove(remove) => remove.run(&Command::Remove(remove.boards.clone())),
-            Subcommand::Client(client) => clients::issue(&client.options()?, &client.name),
+            Subcommand::Client(client) => Ok(clients::issue(&client.options()?, &client.name)?),
             Subcommand::Revoke(revoke) => revoke.run(&Command::Revoke { name: revoke.name.clone(), keeps_card: revoke.keep }),
             Subcommand::Sync(sync) => sync.run(&Command::Sync(parse_addresses(&sync.addresses)?)),
             Subcommand::NewCa(new_ca) => new_ca.run(&Command::NewCa(parse_addresses(&new_ca.addresses)?)),
-            Subcommand::Recover(Recover { yes, dry_run }) => recover::recover(yes, dry_run),
-            Subcommand::Rejoin(Rejoin { board, yes, dry_run }) => rejoin::rejoin(board.as_deref(), yes, dry_run),
+            Subcommand::Recover(Recover { yes, dry_run }) => Ok(recover::recover(yes, dry_run)?),
+            Subcommand::Rejoin(Rejoin { board, yes, dry_run }) => Ok(rejoin::rejoin(board.as_deref(), yes, dry_run)?),
         }
     }
 }

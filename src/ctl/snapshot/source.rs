@@ -114,7 +114,7 @@ fn service_backups(line: &CommandLine) -> Result<(Destination, Asker), Exit> {
     if !rustix::process::geteuid().is_root() {
         return Err(unknown("that needs sudo"));
     }
-    let service = Service::inspect().map_err(|exit| unknown(&exit.text))?;
+    let service = Service::inspect().map_err(|exit| unknown(&exit.to_string()))?;
     Ok((readable_destination(&service), Asker::of(&service.config)))
 }
 

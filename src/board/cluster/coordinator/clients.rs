@@ -5,20 +5,18 @@ use crate::board::cluster::pki::certificates::{CLIENT_NAME, GATEWAY_CERT};
 use crate::board::cluster::pki::client_folder::{folder_name, is_name};
 use crate::board::machine::folder::CLIENT_CERT;
 use crate::go::quote;
-use crate::terminal::{DRY_RUN, Exit};
+use crate::terminal::{DRY_RUN, Result, misuse};
 
 /// Writes the folder of the client `name`. If it exists, it keeps its key and gets new certificates.
-pub fn issue(options: &Options, name: &str) -> Result<(), Exit> {
+pub fn issue(options: &Options, name: &str) -> Result<()> {
     if !is_name(name) {
-        return Err(Exit::bad_args(format!(
-            "{} is not a valid client name: use up to 64 letters, digits and the characters . _ - @",
-            quote(name)
-        )));
+        return Err(misuse(format!("{} is not a valid client name", quote(name)))
+            .remedy("use up to 64 letters, digits and the characters . _ - @"));
     }
     let mut workspace = Workspace::open(options, false)?;
     // A member's certificate has the board's name as its common name, so it would have the rights of this user.
     if workspace.directory.knows_board(name) {
-        return Err(Exit::bad_args(format!("{name} is the name of a board: give the client another name")));
+        return Err(misuse(format!("{name} is the name of a board")).remedy("give the client another name"));
     }
     let dir = options.dir.join(folder_name(name));
     if options.dry_run {

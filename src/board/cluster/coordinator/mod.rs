@@ -21,7 +21,7 @@ pub mod workspace;
 use std::cell::RefCell;
 
 use super::pki::roster::Board;
-use crate::terminal::{DRY_RUN, Exit, confirm};
+use crate::terminal::{DRY_RUN, Result, confirm};
 use facts::Survey;
 use plan::Command;
 use steps::Steps;
@@ -35,7 +35,7 @@ pub struct Surveyed {
 }
 
 /// Runs a command.
-pub fn run(command: &Command, options: &Options) -> Result<Surveyed, Exit> {
+pub fn run(command: &Command, options: &Options) -> Result<Surveyed> {
     let mut workspace = Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
     let with_k3s = RefCell::new(Vec::new());
     let inspect = |address: &str| {

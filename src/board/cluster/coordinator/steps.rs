@@ -4,7 +4,7 @@ use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
 use crate::board::machine::folder::{INSTALLED, ROSTER};
 use crate::escape::shell_word;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// Stops the service of a removed board for good. Its store stays in place.
 const DISABLE: &str = "systemctl disable --now bramble";
@@ -33,7 +33,7 @@ impl Steps<'_> {
     }
 
     /// Takes the steps with `--ssh`, or else prints them.
-    pub fn take(&self) -> Result<(), Exit> {
+    pub fn take(&self) -> Result<()> {
         if !self.options.ssh.is_enabled {
             if !self.rollout.installs.is_empty() {
                 println_lossy!(
@@ -56,13 +56,13 @@ impl Steps<'_> {
             }
         }
         if self.rollout.must_reach_all && !self.rollout.gaps.is_empty() {
-            return Err(Exit::error(format!("some members may still accept revoked keys: {}", self.rollout.gaps.join("; "))));
+            return Err(failure(format!("some members may still accept revoked keys: {}", self.rollout.gaps.join("; "))));
         }
         println_lossy!("\nThe folders are installed.");
         Ok(())
     }
 
-    fn install(&self) -> Result<(), Exit> {
+    fn install(&self) -> Result<()> {
         let mut failures = Vec::new();
         let remaining = self.rollout.run(&mut |install| {
             let name = &install.board.name;
@@ -79,11 +79,8 @@ impl Steps<'_> {
         }
         println_lossy!("\nThese steps remain:\n");
         self.print(remaining);
-        Err(Exit::error(format!(
-            "{}. Correct the cause, and {}, or run the remaining steps",
-            failures.join("; "),
-            self.rollout.retry
-        )))
+        Err(failure(failures.join("; "))
+            .remedy(format!("Correct the cause, and {}, or run the remaining steps", self.rollout.retry)))
     }
 
     /// The flags of `cluster install`, each after a space. They need no quoting.

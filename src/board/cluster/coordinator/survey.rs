@@ -54,7 +54,7 @@ pub fn explore(addresses: Vec<String>, directory: &Directory, inspect: &dyn Fn(&
 /// Inspects one address. Also returns whether it has `k3s.service`.
 pub fn inspect(ssh: &Ssh, address: &str) -> (Machine, bool) {
     match ssh.output_of(address, &script()) {
-        Ok(output) => (parse(&output), output.contains(&format!("{PART}k3s\n"))),
+        Ok(output) => (parse(&output), has_part(&output, "k3s")),
         Err(why) => (Machine::Unreachable(why), false),
     }
 }
@@ -87,7 +87,7 @@ if [ -e {CLUSTER_DROP_IN} ] || grep -q '^{TLS_DIRECTIVE}' {TUNING_DROP_IN}; then
 fi
 if [ -e {CLUSTER_DROP_IN} ]; then
     for file in {files} {CA_CERT} {MEMBER_CERT} {CLIENT_CERT}; do part $file; cat {INSTALLED}/$file; done
-    part help; bramble cluster --help
+    if bramble cluster new-ca --help >/dev/null; then part new-ca; fi
 fi
 unit=$(systemctl show bramble --property=LoadState,SubState,StatusText)
 part unit; printf '%s\n' "$unit"
@@ -120,6 +120,10 @@ fn parse(output: &str) -> Machine {
         record,
         is_running: unit.is_running(),
         members,
-        can_change_ca: part("help").contains("new-ca"),
+        can_change_ca: has_part(output, "new-ca"),
     }))
+}
+
+fn has_part(output: &str, name: &str) -> bool {
+    output.contains(&format!("{PART}{name}\n"))
 }

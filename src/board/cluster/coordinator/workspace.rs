@@ -22,7 +22,7 @@ use crate::board::machine::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, 
 use crate::board::remote::ssh::Ssh;
 use crate::error::Fault;
 use crate::net::tls::key_list::Fingerprint;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// Marks the folder of a board in [`Directory::vacant`].
 const VACANT: &str = "vacant";
@@ -48,14 +48,13 @@ pub struct Workspace<'a> {
 
 impl<'a> Workspace<'a> {
     /// Reads the directory, and changes nothing. With `may_create`, it may be missing, empty, or have no CA yet.
-    pub fn open(options: &'a Options, may_create: bool) -> Result<Workspace<'a>, Exit> {
+    pub fn open(options: &'a Options, may_create: bool) -> Result<Workspace<'a>> {
         let dir = &options.dir;
         if !dir.exists() && !may_create {
-            return Err(Exit::error(format!(
-                "{} does not exist. Set --out to the directory from `bramble cluster init`. If that is lost, run `bramble cluster \
-                 new-ca --ssh` with the address of a board",
-                dir.display()
-            )));
+            return Err(failure(format!("{} does not exist", dir.display())).remedy(
+                "Set --out to the directory from `bramble cluster init`. If that is lost, run `bramble cluster new-ca --ssh` \
+                 with the address of a board",
+            ));
         }
         let lock = dir.exists().then(|| folder::lock(dir)).transpose()?;
         if may_create && !dir.join(ROSTER).exists() {
@@ -63,7 +62,9 @@ impl<'a> Workspace<'a> {
             return Ok(Workspace { options, directory: Directory::default(), lock });
         }
         let (record, None) = Record::read(dir)? else {
-            return Err(Exit::error(format!("{} is a board's folder: set --out to the directory with the CA", dir.display())));
+            return Err(
+                failure(format!("{} is a board's folder", dir.display())).remedy("set --out to the directory with the CA")
+            );
         };
         let mut directory = read_folders(dir, record)?;
         // A second CA would not match the folders that exist.
@@ -75,7 +76,7 @@ impl<'a> Workspace<'a> {
 
     /// Writes `new` with all its folders. Existing certificates are kept, except in the folders that `renewed` names. A revoked
     /// key is replaced.
-    pub fn save(&mut self, new: Directory, renewed: &[String]) -> Result<(), Exit> {
+    pub fn save(&mut self, new: Directory, renewed: &[String]) -> Result<()> {
         let Options { dir, days, .. } = self.options;
         if self.lock.is_none() {
             folder::create_dir(dir, 0o700)?;
@@ -107,7 +108,7 @@ impl<'a> Workspace<'a> {
     }
 
     /// Writes the roster if it has changed, and returns its text. An unchanged file keeps its comments.
-    fn write_roster(&self) -> Result<String, Exit> {
+    fn write_roster(&self) -> Result<String> {
         let record = &self.directory.record;
         let text = record.roster.to_text_at(None, record.generation);
         if !RosterFile::read(&self.options.dir).is_ok_and(|file| file.to_text() == text) {
@@ -116,7 +117,7 @@ impl<'a> Workspace<'a> {
         Ok(text)
     }
 
-    fn create_ca(&self) -> Result<(), Exit> {
+    fn create_ca(&self) -> Result<()> {
         let dir = &self.options.dir;
         Authority::create(dir)?;
         println_escaped!("Wrote a CA to {}. Keep it private and backed up: the other commands need its {CA_KEY}.", dir.display());
@@ -127,11 +128,11 @@ impl<'a> Workspace<'a> {
     }
 
     /// Gives each folder its keys and certificates, and records the keys.
-    fn issue(&mut self, renewed: &[String]) -> Result<(), Exit> {
+    fn issue(&mut self, renewed: &[String]) -> Result<()> {
         let Options { dir, days, .. } = self.options;
         let authority = Authority::load(dir)?;
         let Record { roster, issued, revoked, .. } = &mut self.directory.record;
-        let mut fill = |name: &String, write: &dyn Fn(&Path, &Issuance<'_>) -> Result<(), Exit>| {
+        let mut fill = |name: &String, write: &dyn Fn(&Path, &Issuance<'_>) -> Result<()>| {
             let path = dir.join(name);
             folder::create_dir(&path, 0o700)?;
             folder::write(&path.join(CA_CERT), &authority.certificate)?;
@@ -152,7 +153,7 @@ impl<'a> Workspace<'a> {
     }
 
     /// Adds the present state to the history, and gives each board's folder its settings and the record.
-    fn write_folders(&mut self, roster: String) -> Result<(), Exit> {
+    fn write_folders(&mut self, roster: String) -> Result<()> {
         let dir = &self.options.dir;
         let record = &mut self.directory.record;
         let mut state = roster + &record.issued.to_text() + &record.revoked.to_text();
@@ -171,7 +172,7 @@ impl<'a> Workspace<'a> {
 }
 
 /// Completes `record` from the folders in `dir`. Release 0.2.0 has recorded their keys nowhere else.
-fn read_folders(dir: &Path, record: Record) -> Result<Directory, Exit> {
+fn read_folders(dir: &Path, record: Record) -> Result<Directory> {
     let mut directory = Directory { record, clients: client_folder::list(dir)?, ..Directory::default() };
     let entries = fs::read_dir(dir).map_err(|error| Fault::io("list", dir, &error))?;
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
@@ -195,14 +196,12 @@ fn read_folders(dir: &Path, record: Record) -> Result<Directory, Exit> {
 }
 
 /// Fails if the directory holds more than the remains of an interrupted first write.
-fn check_is_empty(dir: &Path) -> Result<(), Exit> {
+fn check_is_empty(dir: &Path) -> Result<()> {
     let partial = format!("{ROSTER}.part");
     let is_empty = |mut entries: fs::ReadDir| entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == *partial));
     if !dir.exists() || fs::read_dir(dir).is_ok_and(is_empty) {
         return Ok(());
     }
-    Err(Exit::error(format!(
-        "{} is not empty, and init overwrites nothing, nor does new-ca: choose another --out",
-        dir.display()
-    )))
+    Err(failure(format!("{} is not empty, and init overwrites nothing, nor does new-ca", dir.display()))
+        .remedy("choose another --out"))
 }

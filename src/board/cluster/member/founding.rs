@@ -12,13 +12,13 @@ use crate::board::machine::folder::{self, CREATED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::data_dir::DataDir;
 use crate::host::{OsRandom, Random as _, modified_time, unix_time};
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// How long a folder counts as just created. The limit excludes a spare card that was prepared before the cluster.
 const NEW_FOLDER_AGE: Duration = Duration::from_secs(3600);
 
 /// Whether the folder `dir` may found an empty cluster without a question, on the board whose store is in `data_dir`.
-pub fn is_expected(dir: &Path, data_dir: &Path) -> Result<bool, Exit> {
+pub fn is_expected(dir: &Path, data_dir: &Path) -> Result<bool> {
     // An interrupted founding may continue.
     if Path::new(FOUNDING_SETTINGS).exists() {
         return Ok(true);
@@ -31,7 +31,7 @@ pub fn is_expected(dir: &Path, data_dir: &Path) -> Result<bool, Exit> {
 }
 
 /// Makes the service's next start found the cluster.
-pub fn write_settings(board: &Board) -> Result<(), Exit> {
+pub fn write_settings(board: &Board) -> Result<()> {
     println_lossy!("Founding a new, empty cluster.");
     // The random token gives new ids, which no member of an earlier cluster accepts.
     let token = OsRandom::new().next_u64();

@@ -18,6 +18,7 @@ use crate::board::cluster::pki::certificates;
 use crate::board::cluster::pki::record::{Record, read_list};
 use crate::board::cluster::pki::roster::{Board, PEER_PORT};
 use crate::board::k3s::model;
+use crate::board::k3s::model::handover::is_held;
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Service;
@@ -28,7 +29,7 @@ use crate::board::remote::probe;
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::config::Tls;
 use crate::pb::etcdserverpb::ResponseHeader;
-use crate::terminal::{DRY_RUN, Exit, confirm_unless_flag};
+use crate::terminal::{DRY_RUN, Result, confirm_unless_flag, failure, misuse};
 
 /// The flags of the command.
 pub struct InstallArgs {
@@ -56,11 +57,11 @@ struct Installer<'a> {
 }
 
 /// Installs the folder `dir`, and returns when this board is a voting member.
-pub fn install(dir: &Path, options: &InstallArgs) -> Result<(), Exit> {
+pub fn install(dir: &Path, options: &InstallArgs) -> Result<()> {
     let folder = read_folder(dir)?;
     let board = folder.board.clone();
     if options.remove.contains(&board.name) {
-        return Err(Exit::bad_args(format!("{} cannot remove itself: use --remove on a board that stays", board.name)));
+        return Err(misuse(format!("{} cannot remove itself", board.name)).remedy("use --remove on a board that stays"));
     }
     certificates::check(dir)?;
     check_is_this_board(&board)?;
@@ -86,19 +87,19 @@ pub fn install(dir: &Path, options: &InstallArgs) -> Result<(), Exit> {
     match &decision.1 {
         Some(Question::FoundEmpty | Question::FoundWithData(_)) => confirm_unless_flag("Found a new cluster?", "--new-cluster")?,
         Some(Question::GiveUp(problem)) if !options.yes => confirm_unless_flag("Give up this board's store?", "--yes")
-            .map_err(|exit| Exit::error(format!("this board's store {problem}: {}", exit.text)))?,
+            .map_err(|error| error.within(&format!("this board's store {problem}:")).unchanged())?,
         Some(Question::GiveUp(_)) | None => {}
     }
     Installer { service, dir, options, facts, record, settings }.act(&decision, others)
 }
 
-fn read_folder(dir: &Path) -> Result<Folder, Exit> {
+fn read_folder(dir: &Path) -> Result<Folder> {
     let (record, Some(board)) = Record::read(dir)? else {
-        return Err(Exit::error(format!("{} is not a board's folder: name the one for this board inside it", dir.display())));
+        return Err(failure(format!("{} is not a board's folder", dir.display())).remedy("name the one for this board inside it"));
     };
     let path = dir.join(CA_CERT);
     let ca = certificates::certified_key(&folder::read(&path)?);
-    let ca = ca.ok_or_else(|| Exit::error(format!("{} is damaged. Copy the folder again", path.display())))?;
+    let ca = ca.ok_or_else(|| failure(format!("{} is damaged", path.display())).remedy("Copy the folder again"))?;
     Ok(Folder { board, ca, keys: certificates::fingerprints(dir)?, record })
 }
 
@@ -110,7 +111,7 @@ fn client_tls(dir: &Path, record: &Record) -> Tls {
     if is_complete { Tls { crl_file: Some(installed), ..tls } } else { tls }
 }
 
-fn inspect(service: &Service, dir: &Path, folder: Folder, options: &InstallArgs) -> Result<(InstallFacts, Others), Exit> {
+fn inspect(service: &Service, dir: &Path, folder: Folder, options: &InstallArgs) -> Result<(InstallFacts, Others)> {
     let Folder { board, record, .. } = &folder;
     let installed = read_folder(Path::new(INSTALLED)).ok().filter(|_| Path::new(CLUSTER_DROP_IN).exists());
     let is_running_member =
@@ -139,12 +140,12 @@ fn inspect(service: &Service, dir: &Path, folder: Folder, options: &InstallArgs)
 }
 
 /// Whether the installed copy of a file equals that in `dir`.
-fn is_installed(dir: &Path, name: &str) -> Result<bool, Exit> {
+fn is_installed(dir: &Path, name: &str) -> Result<bool> {
     Ok(folder::read_if_exists(&Path::new(INSTALLED).join(name))? == Some(folder::read(&dir.join(name))?))
 }
 
 /// Fails unless one of the board's addresses belongs to this machine.
-pub fn check_is_this_board(board: &Board) -> Result<(), Exit> {
+pub fn check_is_this_board(board: &Board) -> Result<()> {
     let addresses = board.addresses.join(" or ");
     let mut why = format!("this machine does not have the address {addresses}. Install it on {}", board.name);
     for host in &board.addresses {
@@ -154,7 +155,7 @@ pub fn check_is_this_board(board: &Board) -> Result<(), Exit> {
             Err(error) => why = format!("{error}. Add it to DNS or /etc/hosts, or give the boards as NAME=ADDRESS"),
         }
     }
-    Err(Exit::error(format!("cannot install the folder of {}: {why}", board.name)))
+    Err(failure(format!("cannot install the folder of {}: {why}", board.name)))
 }
 
 /// With `ip_nonlocal_bind`, which keepalived's users set, any address can be bound, but no route leads from a foreign one.
@@ -164,7 +165,7 @@ fn is_local(mut address: SocketAddr) -> bool {
 }
 
 impl Installer<'_> {
-    fn act(self, decision: &Decision, others: Others) -> Result<(), Exit> {
+    fn act(self, decision: &Decision, others: Others) -> Result<()> {
         let identity = match decision.0 {
             Action::Rejoin => return self.rejoin(),
             Action::Update => self.update()?,
@@ -177,12 +178,12 @@ impl Installer<'_> {
         completed.and(followed)
     }
 
-    fn update_k3s(&self, waits: bool) -> Result<(), Exit> {
+    fn update_k3s(&self, waits: bool) -> Result<()> {
         let former = self.facts.installed.iter().flat_map(|old| &old.record.roster.boards);
         model::follow(&self.record.roster.boards.iter().chain(former).collect::<Vec<_>>(), waits)
     }
 
-    fn rejoin(self) -> Result<(), Exit> {
+    fn rejoin(self) -> Result<()> {
         self.write_files()?;
         self.update_k3s(false)?;
         let tls = self.service.tls.clone();
@@ -200,7 +201,7 @@ impl Installer<'_> {
     }
 
     /// Gives the running member this folder's files. Returns its ids.
-    fn update(&self) -> Result<ResponseHeader, Exit> {
+    fn update(&self) -> Result<ResponseHeader> {
         let process = StartedWith::inspect(&self.service.found)?;
         // A revoked member is cut off once the list is installed. If it leads, or is one of two, it cannot be removed after that.
         let removed = removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls);
@@ -211,11 +212,11 @@ impl Installer<'_> {
         self.write_files()?;
         process.restart_if_outdated(&self.settings, &self.record.roster, &self.service)?;
         let identity = membership::local_identity(&self.service.tls);
-        identity.map_err(|why| Exit::error(format!("this board's member does not respond: {why}: {SEE_LOG}")))
+        identity.map_err(|why| failure(format!("this board's member does not respond: {why}")).remedy(SEE_LOG))
     }
 
     /// Starts the service with this folder's files. Returns the ids of its member.
-    fn start(&self, decision: &Decision, others: Others) -> Result<ResponseHeader, Exit> {
+    fn start(&self, decision: &Decision, others: Others) -> Result<ResponseHeader> {
         self.service.stop()?;
         self.prepare_store(decision, others).inspect_err(|_| self.service.undo_stop())?;
         if let Some(dead) = self.facts.folder.board.replaces.last().filter(|_| self.facts.installed.is_none()) {
@@ -226,15 +227,15 @@ impl Installer<'_> {
     }
 
     /// Prepares the stopped service's store, and the cluster, for this member's start.
-    fn prepare_store(&self, (action, question): &Decision, others: Others) -> Result<(), Exit> {
+    fn prepare_store(&self, (action, question): &Decision, others: Others) -> Result<()> {
         let data_dir = &self.service.config.data_dir;
         let wal_dir = self.service.config.wal_dir.as_deref();
         let (store, _lock) = Store::lock(data_dir, wal_dir)?;
         let (final_action, final_question) = self.facts.decide(&self.record.roster, || Ok(store))?;
         if final_action != *action || final_question.as_ref().map(discriminant) != question.as_ref().map(discriminant) {
-            return Err(Exit::error(
-                "this board's store has been written to since its inspection. Nothing was changed. Install again",
-            ));
+            return Err(failure("this board's store has been written to since its inspection")
+                .unchanged()
+                .remedy("Install again"));
         }
         match (action, others) {
             (Action::Join(board), Others::Running(mut quorum)) => {
@@ -250,7 +251,7 @@ impl Installer<'_> {
     }
 
     /// Installs the files and enables the service. The configuration is generated again from the validated roster.
-    fn write_files(&self) -> Result<(), Exit> {
+    fn write_files(&self) -> Result<()> {
         let target = Path::new(INSTALLED);
         folder::create_dir(target, 0o755)?;
         self.record.write_keys(target)?;
@@ -273,7 +274,7 @@ impl Installer<'_> {
     }
 
     /// Makes the running member a voter, brings the member list in line with the folder, and prints the next step.
-    fn complete(&self, identity: &ResponseHeader) -> Result<(), Exit> {
+    fn complete(&self, identity: &ResponseHeader) -> Result<()> {
         // A learner lists no members, and is never part of a quorum.
         if self.options.no_wait && probe::local(&self.service.tls).is_ok_and(|own| !own.has_quorum && !own.members.is_empty()) {
             println_lossy!("The member runs, and has no quorum yet. Next, install the folders of the other boards.");
@@ -281,16 +282,21 @@ impl Installer<'_> {
         }
         let mut quorum = self.wait_for_quorum()?;
         if quorum.cluster_id != identity.cluster_id {
-            return Err(Exit::error(format!(
-                "this board runs cluster {:x}, but the other boards run {:x}: run `sudo systemctl stop bramble` and install again",
+            return Err(failure(format!(
+                "this board runs cluster {:x}, but the other boards run {:x}",
                 identity.cluster_id, quorum.cluster_id
-            )));
+            ))
+            .remedy("run `sudo systemctl stop bramble` and install again"));
         }
         quorum.complete(&self.facts.folder.board, identity.member_id)?;
         peer_urls::update(&mut quorum, &self.record.roster, &self.service.tls)?;
         if !self.options.remove.is_empty() {
             removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls)?;
             quorum = self.wait_for_quorum()?;
+        }
+        // The coordinator of a switch takes the next steps itself.
+        if is_held() {
+            return Ok(());
         }
         let missing: Vec<&str> =
             report::voters(&quorum.members, &self.record.roster, &self.facts.folder.board, &self.service.tls)
@@ -306,7 +312,7 @@ impl Installer<'_> {
     }
 
     /// Prefers another board's view of the cluster: a learner has none, and this member may be in the wrong cluster.
-    fn wait_for_quorum(&self) -> Result<Quorum, Exit> {
+    fn wait_for_quorum(&self) -> Result<Quorum> {
         let start = Instant::now();
         loop {
             if let Others::Running(quorum) = Others::find(&self.record.roster, &self.facts.folder.board, &self.service.tls) {
@@ -315,10 +321,11 @@ impl Installer<'_> {
             match Quorum::at(membership::local_client(&self.service.tls)) {
                 Ok(quorum) => return Ok(quorum),
                 Err(why) if start.elapsed() > CHANGE_TIMEOUT => {
-                    return Err(Exit::error(format!(
-                        "the folder is installed and the member runs, but it finds no quorum: {why}. Start the other boards, \
-                         or install their folders too. If they are lost for good, run `sudo bramble cluster recover`"
-                    )));
+                    return Err(failure(format!("the folder is installed and the member runs, but it finds no quorum: {why}"))
+                        .remedy(
+                            "Start the other boards, or install their folders too. If they are lost for good, run `sudo bramble \
+                         cluster recover`",
+                        ));
                 }
                 Err(_) => sleep(RETRY_DELAY),
             }

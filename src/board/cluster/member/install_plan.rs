@@ -6,7 +6,7 @@ use crate::board::machine::store::{Store, Summary};
 use crate::board::remote::membership::{ClusterView, Others, admission_step};
 use crate::net::tls::key_list::Fingerprint;
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// The public contents of a board's folder, or of its installed copy.
 #[derive(Clone)]
@@ -75,7 +75,7 @@ impl InstallFacts {
     }
 
     /// Merges the folder's record with the boards'. Also returns warnings.
-    pub fn record(&self) -> Result<(Record, Vec<String>), Exit> {
+    pub fn record(&self) -> Result<(Record, Vec<String>)> {
         let Folder { board, ca, keys, record: given } = &self.folder;
         let known: Vec<&Record> = self.predecessor().map(|old| &old.record).into_iter().chain(&self.peers).collect();
         let mut record = given.clone();
@@ -84,7 +84,7 @@ impl InstallFacts {
             record.revoked.contains(key) || self.installed.as_ref().is_some_and(|old| old.record.revoked.contains(key))
         };
         if keys.iter().chain([ca]).any(is_revoked) {
-            return Err(Exit::error("the keys in this folder are revoked. Nothing was changed. Install a current folder"));
+            return Err(failure("the keys in this folder are revoked").unchanged().remedy("Install a current folder"));
         }
         let mut warnings = Vec::new();
         if is_outdated {
@@ -111,21 +111,20 @@ impl InstallFacts {
     }
 
     /// Fails if an outdated folder contradicts the boards' `roster`.
-    fn check_is_still_valid(&self, roster: &Roster) -> Result<(), Exit> {
+    fn check_is_still_valid(&self, roster: &Roster) -> Result<()> {
         let Folder { board, record, .. } = &self.folder;
         let is_listed = roster.get(&board.name).is_some_and(|listed| listed.addresses == board.addresses);
         let drops_board = self.remove.iter().any(|name| record.roster.get(name).is_none() && roster.get(name).is_some());
         if is_listed && !drops_board {
             return Ok(());
         }
-        Err(Exit::error(
-            "this folder is older than the installed folders, whose boards have changed since. Nothing was changed. Run `bramble \
-             cluster sync --ssh`, which updates the CA's directory, and then repeat your command",
-        ))
+        Err(failure("this folder is older than the installed folders, whose boards have changed since")
+            .unchanged()
+            .remedy("Run `bramble cluster sync --ssh`, which updates the CA's directory, and then repeat your command"))
     }
 
     /// Chooses the action. `roster` is that of [`InstallFacts::record`].
-    pub fn decide(&self, roster: &Roster, read_store: impl FnOnce() -> Result<Store, Exit>) -> Result<Decision, Exit> {
+    pub fn decide(&self, roster: &Roster, read_store: impl FnOnce() -> Result<Store>) -> Result<Decision> {
         let board = &self.folder.board;
         let is_removed =
             matches!(&self.others, Others::Running(cluster) if cluster.members.iter().all(|member| member.name != board.name));
@@ -133,10 +132,11 @@ impl InstallFacts {
             return Ok((Action::Rejoin, None));
         }
         if self.is_running_member && !self.is_installed() {
-            return Err(Exit::error(
-                "bramble.service runs with the settings of another cluster or board, and stopping it could cost that cluster its \
-                 quorum. If it can spare this member, run `sudo systemctl stop bramble` and install again",
-            ));
+            return Err(failure(
+                "bramble.service runs with the settings of another cluster or board, and stopping it could cost that cluster \
+                 its quorum",
+            )
+            .remedy("If it can spare this member, run `sudo systemctl stop bramble` and install again"));
         }
         // A member cannot change its CA while it runs.
         if self.is_running_member && self.predecessor().is_some_and(|old| old.ca == self.folder.ca) {
@@ -157,10 +157,11 @@ impl InstallFacts {
             Others::Idle => self.found(&store),
             // They may hold a cluster's data. A second cluster with the same certificates would mislead its clients.
             Others::Unknown(why) if board.is_founder => {
-                Err(Exit::error(format!("cannot tell whether the cluster already exists: {why}. Switch on all boards first")))
+                Err(failure(format!("cannot tell whether the cluster already exists: {why}"))
+                    .remedy("Switch on all boards first"))
             }
             Others::Unknown(why) => {
-                Err(Exit::error(format!("cannot join without a quorum of the other boards, nor found the cluster: {why}")))
+                Err(failure(format!("cannot join without a quorum of the other boards, nor found the cluster: {why}")))
             }
         }
     }
@@ -183,24 +184,24 @@ impl InstallFacts {
     }
 
     /// No other board runs a member, so whichever holds the data founds the cluster.
-    fn found(&self, store: &Store) -> Result<Decision, Exit> {
+    fn found(&self, store: &Store) -> Result<Decision> {
         let board = &self.folder.board;
         let single = store.intact().filter(|store| store.is_alone() && store.usage.is_some());
         if let Some(store) = single.filter(|store| store.keys > 0) {
             return Ok((Action::Keep, (!board.is_founder && !self.may_found).then_some(Question::FoundWithData(store.keys))));
         }
         if self.is_installed() && !self.may_found {
-            return Err(Exit::error(format!(
-                "this board has lost its store, and no other board in this folder runs the cluster. Mount its disk, run `sudo \
-                 bramble restore`, or start the others and run `bramble cluster replace {} --ssh`. To start an empty cluster, add \
-                 --new-cluster",
-                board.name
-            )));
+            return Err(failure("this board has lost its store, and no other board in this folder runs the cluster").remedy(
+                format!(
+                    "Mount its disk, run `sudo bramble restore`, or start the others and run `bramble cluster replace {} --ssh`. \
+                 To start an empty cluster, add --new-cluster",
+                    board.name
+                ),
+            ));
         }
         if !board.is_founder && !self.may_found {
-            return Err(Exit::error(
-                "no other board runs the cluster: install or start the first board first, or the one that has the data",
-            ));
+            return Err(failure("no other board runs the cluster")
+                .remedy("install or start the first board first, or the one that has the data"));
         }
         match value_of(store) {
             Some(problem) if single.is_none() => Ok((Action::Found, Some(Question::GiveUp(problem)))),
@@ -230,7 +231,7 @@ mod tests {
     use crate::board::machine::store::Usage;
 
     /// The decision for board `c`, whose member is stopped, while `a` and `b` run cluster 1 with `members`.
-    fn decide(is_installed: bool, members: &[Member], store: Store) -> Result<Decision, Exit> {
+    fn decide(is_installed: bool, members: &[Member], store: Store) -> Result<Decision> {
         let roster = Roster { boards: ["a", "b", "c"].map(|name| Board::parse(name).unwrap()).into() };
         let folder = Folder {
             board: roster.boards[2].clone(),

@@ -8,10 +8,10 @@ use crate::board::remote::membership::{self, MemberChange, Quorum};
 use crate::board::remote::probe;
 use crate::config::Tls;
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// Gives each member that runs at its board's address the peer URL of that board.
-pub fn update(quorum: &mut Quorum, roster: &Roster, tls: &Tls) -> Result<(), Exit> {
+pub fn update(quorum: &mut Quorum, roster: &Roster, tls: &Tls) -> Result<()> {
     let moved: Vec<(u64, &Board)> = quorum
         .members
         .iter()

@@ -11,12 +11,12 @@ use crate::board::remote::probe::{self, Probe, Target};
 use crate::board::remote::waiting::Waiting;
 use crate::data_dir::Marker;
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::{DRY_RUN, Exit, confirm};
+use crate::terminal::{DRY_RUN, Result, confirm, failure};
 
 const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramble restore`";
 
 /// Recovers the cluster on this board, and returns when it serves.
-pub fn recover(yes: bool, dry_run: bool) -> Result<(), Exit> {
+pub fn recover(yes: bool, dry_run: bool) -> Result<()> {
     let service = &Service::open("recover")?;
     service.check_is_not_forced()?;
     service.check_disk_is_mounted()?;
@@ -25,7 +25,7 @@ pub fn recover(yes: bool, dry_run: bool) -> Result<(), Exit> {
     let verdict = service.config.dirs().verdict();
     let is_needed = own.members.len() > 1 || verdict.is_some();
     if own.has_quorum && own.members.len() > 1 {
-        return Err(Exit::error("this board's cluster has a quorum, so there is nothing to recover. Nothing was changed"));
+        return Err(failure("this board's cluster has a quorum, so there is nothing to recover").unchanged());
     }
     let waiting = waiting_members(service, &own);
     let mut targets = peers(service, &own);
@@ -62,9 +62,9 @@ pub fn recover(yes: bool, dry_run: bool) -> Result<(), Exit> {
 }
 
 /// Asks the running member, or reads the store of a stopped one.
-fn read_own_member(service: &Service, unit: &Unit) -> Result<Probe, Exit> {
+fn read_own_member(service: &Service, unit: &Unit) -> Result<Probe> {
     let target = service.local_target();
-    let stop_first = |why: &str| Exit::error(format!("{why}. Run `sudo systemctl stop bramble`, and then this again"));
+    let stop_first = |why: &str| failure(why).remedy("Run `sudo systemctl stop bramble`, and then this again");
     // A member with a verdict serves nothing, and may wait for ever.
     let may_serve = service.config.dirs().verdict().is_none();
     if may_serve && unit.is_starting() {
@@ -84,7 +84,7 @@ fn read_own_member(service: &Service, unit: &Unit) -> Result<Probe, Exit> {
         Store::Missing => "this board has no store".into(),
         Store::Unreadable(why) | Store::Corrupt { cause: why, .. } => format!("this board's store cannot be read: {why}"),
     };
-    Err(Exit::error(format!("{problem}. Nothing was changed. {OTHER_REMEDIES}")))
+    Err(failure(problem).unchanged().remedy(OTHER_REMEDIES))
 }
 
 /// The other boards of the folder, and the members that it does not list.
@@ -137,28 +137,26 @@ fn describe_waiting(own: &Probe, waiting: &[(String, Waiting)], unit: &Unit) {
 }
 
 /// Fails if the others have a quorum, or would have one with this member.
-pub fn check_quorum_is_lost(own: &Probe, others: &[Probe], has_verdict: bool) -> Result<(), Exit> {
+pub fn check_quorum_is_lost(own: &Probe, others: &[Probe], has_verdict: bool) -> Result<()> {
     let completes_quorum = own.members.len() > 1 && probe::is_majority(own, others.iter().chain([own]));
     if has_verdict && (completes_quorum || probe::include_quorum(others)) {
-        return Err(Exit::error(format!(
-            "the cluster still runs on {}. Nothing was changed. To continue with this board's data, first run `sudo systemctl \
-             stop bramble` there. To continue with theirs, run `sudo bramble cluster rejoin`",
-            probe::names(others)
-        )));
+        return Err(failure(format!("the cluster still runs on {}", probe::names(others))).unchanged().remedy(
+            "To continue with this board's data, first run `sudo systemctl stop bramble` there. To continue with theirs, run \
+             `sudo bramble cluster rejoin`",
+        ));
     }
     if probe::include_quorum(others) {
-        return Err(Exit::error(format!(
-            "a cluster runs with a quorum on {}, so there is nothing to recover. Nothing was changed. If this board is no \
-             longer its member, run `sudo bramble cluster rejoin`",
-            probe::names(others)
-        )));
+        return Err(failure(format!("a cluster runs with a quorum on {}, so there is nothing to recover", probe::names(others)))
+            .unchanged()
+            .remedy("If this board is no longer its member, run `sudo bramble cluster rejoin`"));
     }
     if completes_quorum {
-        return Err(Exit::error(format!(
-            "this board and {} are a majority, so the cluster recovers by itself, without loss. Nothing was changed. Run `sudo \
-             systemctl start bramble`, and if no leader appears, {SEE_LOG}",
+        return Err(failure(format!(
+            "this board and {} are a majority, so the cluster recovers by itself, without loss",
             probe::names(others)
-        )));
+        ))
+        .unchanged()
+        .remedy(format!("Run `sudo systemctl start bramble`, and if no leader appears, {SEE_LOG}")));
     }
     Ok(())
 }
@@ -174,9 +172,9 @@ fn describe_plan(own: &Probe, others: &[Probe]) {
 }
 
 /// Fails if the server has refused the recovery and has restarted as an ordinary member, between two looks at the service.
-fn check_has_recovered(service: &Service) -> Result<(), Exit> {
+fn check_has_recovered(service: &Service) -> Result<()> {
     match probe::one(&service.local_target(), &service.tls) {
-        Ok(own) if own.members.len() > 1 => Err(Exit::error(format!("the other members have come back: {SEE_LOG}"))),
+        Ok(own) if own.members.len() > 1 => Err(failure("the other members have come back").remedy(SEE_LOG)),
         // A board with its own certificates cannot be asked.
         _ => Ok(()),
     }

@@ -19,7 +19,7 @@ use crate::board::remote::waiting::{self, Waiting};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
 use crate::error::{Fault, Verdict};
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::{DRY_RUN, Exit, confirm};
+use crate::terminal::{DRY_RUN, Result, confirm, failure};
 
 /// One run of the command.
 struct Rejoiner<'a> {
@@ -41,14 +41,14 @@ struct RunningCluster {
 }
 
 /// Joins the cluster of the board `source`, or of any other board. Returns when this board is a voting member.
-pub fn rejoin(source: Option<&str>, yes: bool, dry_run: bool) -> Result<(), Exit> {
+pub fn rejoin(source: Option<&str>, yes: bool, dry_run: bool) -> Result<()> {
     let service = Service::open("rejoin")?;
     service.check_is_not_forced()?;
     service.check_disk_is_mounted()?;
     let Some((roster, board)) = &service.boards else {
-        return Err(Exit::error(
-            "this board has no cluster settings: copy its folder here, and run `sudo bramble cluster install`",
-        ));
+        return Err(
+            failure("this board has no cluster settings").remedy("copy its folder here, and run `sudo bramble cluster install`")
+        );
     };
     let sources = sources(&service, board, source)?;
     let mut rejoiner = Rejoiner { service: &service, roster, board, sources, is_confirmed: yes || dry_run, dry_run };
@@ -68,7 +68,7 @@ pub fn rejoin(source: Option<&str>, yes: bool, dry_run: bool) -> Result<(), Exit
     Ok(())
 }
 
-fn sources(service: &Service, board: &Board, source: Option<&str>) -> Result<Vec<Target>, Exit> {
+fn sources(service: &Service, board: &Board, source: Option<&str>) -> Result<Vec<Target>> {
     let mut sources = service.other_boards();
     sources.retain(|target| source.is_none_or(|name| name == target.name));
     let problem = match source {
@@ -77,12 +77,12 @@ fn sources(service: &Service, board: &Board, source: Option<&str>) -> Result<Vec
         Some(name) => format!("this board's folder has no board named {name}: check the name, or install a newer folder"),
         None => "this board's folder has no other board: install a newer folder".into(),
     };
-    Err(Exit::error(format!("{problem}. Nothing was changed")))
+    Err(failure(problem).unchanged())
 }
 
 impl Rejoiner<'_> {
     /// Prints what the command would do.
-    fn describe(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<(), Exit> {
+    fn describe(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<()> {
         // A board that yields exits first, and waits only after its restart.
         let start = Instant::now();
         while is_source_named && start.elapsed() < CHANGE_TIMEOUT && !self.source_has_yielded() && self.find_once()?.is_err() {
@@ -109,7 +109,7 @@ impl Rejoiner<'_> {
     }
 
     /// Makes this board a learner of the cluster, with that learner's store or none. `own` is its running member.
-    fn prepare(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<RunningCluster, Exit> {
+    fn prepare(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<RunningCluster> {
         let healthy = own.filter(|own| own.has_quorum);
         if let Some(own) = healthy {
             self.leave_quorum(own, is_source_named)?;
@@ -139,7 +139,7 @@ impl Rejoiner<'_> {
     }
 
     /// Returns whether the store is to be moved aside, after asking if that gives up writes.
-    fn agree(&mut self, store: &Store, found: &RunningCluster) -> Result<bool, Exit> {
+    fn agree(&mut self, store: &Store, found: &RunningCluster) -> Result<bool> {
         let store = store.intact().cloned().unwrap_or_default();
         let fate = decide(&store, self.service.config.dirs().verdict(), self.board, &found.quorum.view())?;
         if fate == Fate::GiveUp && (self.dry_run || !self.is_confirmed) {
@@ -152,20 +152,21 @@ impl Rejoiner<'_> {
 
     /// Stops a member that has a quorum, if the operator has named a board of another cluster, or one that may be waiting
     /// for this quorum to end.
-    fn leave_quorum(&mut self, own: &Probe, is_source_named: bool) -> Result<(), Exit> {
+    fn leave_quorum(&mut self, own: &Probe, is_source_named: bool) -> Result<()> {
         let name = &self.board.name;
         if !is_source_named {
-            return Err(Exit::error(format!(
-                "{name} is a healthy member of a cluster with a quorum. Nothing was changed. To give up its data for that of a \
-                 recovered or restored board, name that board: `sudo bramble cluster rejoin BOARD`"
-            )));
+            return Err(failure(format!("{name} is a healthy member of a cluster with a quorum")).unchanged().remedy(
+                "To give up its data for that of a recovered or restored board, name that board: `sudo bramble cluster rejoin \
+                 BOARD`",
+            ));
         }
         let source = &self.sources[0];
         if probe::one(source, &self.service.tls).is_ok_and(|other| !other.has_quorum || is_same_cluster(own, &other)) {
-            return Err(Exit::error(format!(
-                "{name} is a healthy member of a cluster with a quorum, and {} has no other to join. Nothing was changed",
+            return Err(failure(format!(
+                "{name} is a healthy member of a cluster with a quorum, and {} has no other to join",
                 source.name
-            )));
+            ))
+            .unchanged());
         }
         println_lossy!(
             "{name} is a member of a cluster with a quorum, at revision {}. Stopping it may end that quorum.",
@@ -177,7 +178,7 @@ impl Rejoiner<'_> {
     }
 
     /// Waits for a source with a quorum.
-    fn find(&mut self, is_source_named: bool) -> Result<RunningCluster, Exit> {
+    fn find(&mut self, is_source_named: bool) -> Result<RunningCluster> {
         let mut start = Instant::now();
         let mut may_choose = is_source_named && !self.dry_run;
         loop {
@@ -190,17 +191,17 @@ impl Rejoiner<'_> {
                 Err(why) => why,
             };
             if start.elapsed() > CHANGE_TIMEOUT {
-                return Err(Exit::error(format!(
-                    "found no cluster with a quorum to join ({why}). Nothing was changed. First run `sudo bramble cluster \
-                     recover` or `sudo bramble restore` on one board. If you have, see `journalctl -u bramble` there"
-                )));
+                return Err(failure(format!("found no cluster with a quorum to join ({why})")).unchanged().remedy(
+                    "First run `sudo bramble cluster recover` or `sudo bramble restore` on one board. If you have, see \
+                     `journalctl -u bramble` there",
+                ));
             }
             sleep(RETRY_DELAY);
         }
     }
 
     /// Lets the named source serve again, if it has yielded to its former cluster. Returns whether it has been told so.
-    fn choose_source(&mut self) -> Result<bool, Exit> {
+    fn choose_source(&mut self) -> Result<bool> {
         let name = &self.sources[0].name;
         if !self.source_has_yielded() {
             return Ok(false);
@@ -212,7 +213,7 @@ impl Rejoiner<'_> {
     }
 
     /// The inner error says why no source has a quorum now.
-    fn find_once(&self) -> Result<Result<RunningCluster, String>, Exit> {
+    fn find_once(&self) -> Result<Result<RunningCluster, String>> {
         let results = probe::all(&self.sources, &self.service.tls);
         let healthy: Vec<&Probe> = results.iter().flatten().filter(|probe| probe.has_quorum).collect();
         let Some(first) = healthy.first() else {
@@ -220,10 +221,9 @@ impl Rejoiner<'_> {
             return Ok(Err(results.into_iter().map(describe).collect::<Vec<_>>().join("; ")));
         };
         if !healthy.iter().all(|other| is_same_cluster(first, other)) {
-            return Err(Exit::error(format!(
-                "{} run different clusters. Nothing was changed. Name the one to join: `sudo bramble cluster rejoin BOARD`",
-                probe::names(healthy)
-            )));
+            return Err(failure(format!("{} run different clusters", probe::names(healthy)))
+                .unchanged()
+                .remedy("Name the one to join: `sudo bramble cluster rejoin BOARD`"));
         }
         let quorum = Quorum::at(membership::client(&first.target.url, &self.service.tls));
         Ok(quorum.map(|quorum| RunningCluster { quorum, source: first.target.name.clone() }))
@@ -258,12 +258,9 @@ pub enum Fate {
 }
 
 /// Decides, without I/O, how `board` joins `cluster`. `store` is the default unless it is intact.
-pub fn decide(store: &Summary, verdict: Option<Verdict>, board: &Board, cluster: &ClusterView) -> Result<Fate, Exit> {
+pub fn decide(store: &Summary, verdict: Option<Verdict>, board: &Board, cluster: &ClusterView) -> Result<Fate> {
     if verdict == Some(Verdict::Clone) {
-        return Err(Exit::error(format!(
-            "this board is a copy of {}, which a rejoin would evict. Nothing was changed",
-            board.name
-        )));
+        return Err(failure(format!("this board is a copy of {}, which a rejoin would evict", board.name)).unchanged());
     }
     // Only a forced new cluster removes a member that the cluster still has.
     let has_abandoned = cluster.members.iter().any(|member| store.removed.contains(&member.id));
@@ -285,13 +282,11 @@ fn listed<'c>(cluster: &'c ClusterView, board: &Board, cluster_id: u64, member_i
 }
 
 /// A learner is the work of an interrupted run, and only lacks its promotion.
-fn check_is_learner(member: &Member) -> Result<(), Exit> {
+fn check_is_learner(member: &Member) -> Result<()> {
     if member.is_learner {
         return Ok(());
     }
-    Err(Exit::error(format!(
-        "{} already is a voting member of the running cluster, and has its store. Nothing was changed. If it is stopped, run \
-         `sudo systemctl start bramble`",
-        member.name
-    )))
+    Err(failure(format!("{} already is a voting member of the running cluster, and has its store", member.name))
+        .unchanged()
+        .remedy("If it is stopped, run `sudo systemctl start bramble`"))
 }

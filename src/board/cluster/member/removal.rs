@@ -5,16 +5,15 @@ use crate::board::remote::membership::{self, Quorum};
 use crate::board::remote::probe;
 use crate::config::Tls;
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// Removes the members with these names, running or not, through this board's member. A name without a member is done.
-pub fn remove_members(names: &[String], roster: &Roster, tls: &Tls) -> Result<(), Exit> {
+pub fn remove_members(names: &[String], roster: &Roster, tls: &Tls) -> Result<()> {
     for name in names {
         let refusal = |why: String| {
-            Exit::error(format!(
-                "cannot remove {name}: the other members would have no quorum ({why}). Start them and run this again. If they are \
-                 lost for good, run `sudo bramble cluster recover` on this board"
-            ))
+            failure(format!("cannot remove {name}: the other members would have no quorum ({why})")).remedy(
+                "Start them and run this again. If they are lost for good, run `sudo bramble cluster recover` on this board",
+            )
         };
         let mut quorum = Quorum::at(membership::local_client(tls)).map_err(refusal)?;
         let Some(member) = quorum.members.iter().find(|member| member.name == *name).cloned() else { continue };

@@ -13,7 +13,7 @@ use crate::board::machine::folder::{self, INSTALLED, MEMBER_KEY};
 use crate::board::machine::service::{Restart, Service, Unit};
 use crate::board::remote::probe::{self, Probe};
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 const OWN_URL: &str = "ETCD_INITIAL_ADVERTISE_PEER_URLS";
 const PEER_URLS: &str = "ETCD_INITIAL_CLUSTER";
@@ -38,7 +38,7 @@ enum RestartCause {
 
 impl StartedWith {
     /// Inspects the running service. Call it before the installed files change: they stand in for what `/proc` does not show.
-    pub fn inspect(unit: &Unit) -> Result<StartedWith, Exit> {
+    pub fn inspect(unit: &Unit) -> Result<StartedWith> {
         let installed_key = folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?;
         Ok(StartedWith {
             environment: unit.process_environment()?,
@@ -48,7 +48,7 @@ impl StartedWith {
     }
 
     /// Restarts the member if it needs that for the files that are now installed. Fails if the cluster cannot spare it.
-    pub fn restart_if_outdated(&self, settings: &MemberSettings, roster: &Roster, service: &Service) -> Result<(), Exit> {
+    pub fn restart_if_outdated(&self, settings: &MemberSettings, roster: &Roster, service: &Service) -> Result<()> {
         let own = probe::local(&service.tls);
         let has_lost_peers = own.as_ref().is_ok_and(|own| self.has_lost_peers(own, roster));
         let Some(change) = self.change(settings)?.or(has_lost_peers.then_some(RestartCause::PeerAddresses)) else {
@@ -59,10 +59,10 @@ impl StartedWith {
         // The new certificate is not valid at the old address, so a member that has moved cannot go on as it is.
         let condition = if change == RestartCause::OwnAddress { Restart::Regardless } else { Restart::IfSpare };
         println_lossy!("Restarting the member for {what}.");
-        service.restart(condition).map_err(|exit| Exit::error(format!("the folder is installed, but {}", exit.text)))
+        service.restart(condition).map_err(|error| error.within("the folder is installed, but"))
     }
 
-    fn change(&self, settings: &MemberSettings) -> Result<Option<RestartCause>, Exit> {
+    fn change(&self, settings: &MemberSettings) -> Result<Option<RestartCause>> {
         let wanted: BTreeMap<String, String> = Unit::query()?.environment()?.into_iter().collect();
         let differs = |name: &str| wanted.get(name) != self.environment.get(name).filter(|value| !value.is_empty());
         // A member with a quorum learns of new and moved boards from the cluster.

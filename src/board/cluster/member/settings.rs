@@ -9,7 +9,7 @@ use crate::board::machine::folder::{CA_CERT, INSTALLED, MEMBER_CERT, MEMBER_KEY,
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Unit;
 use crate::board::machine::service::tuning::{METRICS, REQUEST_LIMIT};
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// The copy of the member's key that systemd makes when it starts the service.
 pub const KEY_CREDENTIAL: &str = "/run/credentials/bramble.service/cluster.key";
@@ -70,7 +70,7 @@ impl MemberSettings {
 
     /// Leaves out the settings for which the operator has made another choice. Fails if the service has settings that would
     /// defeat these, or that these would defeat.
-    pub fn adapt_to(mut self, unit: &Unit) -> Result<MemberSettings, Exit> {
+    pub fn adapt_to(mut self, unit: &Unit) -> Result<MemberSettings> {
         let environment = unit.environment()?;
         let is_ours = |name: &str, value: &str| self.variables().any(|ours| ours == (name, value));
         let own_names: Vec<&str> =
@@ -124,17 +124,17 @@ fn revocation_list() -> String {
 }
 
 /// Fails if one of the operator's own variables cannot be combined with the cluster's.
-fn check_conflicts(own_names: &[&str]) -> Result<(), Exit> {
+fn check_conflicts(own_names: &[&str]) -> Result<()> {
     let leftovers = if Path::new(CLUSTER_DROP_IN).exists() { &[] } else { LEFTOVER_VARIABLES };
     let mut overriding = ["ETCD_CONFIG_FILE", "ETCD_FORCE_NEW_CLUSTER"].iter().chain(leftovers);
     if let Some(name) = overriding.find(|name| own_names.contains(name)) {
-        return Err(Exit::error(format!("bramble.service sets {name}, which overrides the cluster's settings: remove it")));
+        return Err(failure(format!("bramble.service sets {name}, which overrides the cluster's settings")).remedy("remove it"));
     }
     match ["ETCD_CLIENT_CRL_FILE", "ETCD_PEER_CRL_FILE"].iter().find(|name| own_names.contains(name)) {
-        Some(name) => Err(Exit::error(format!(
-            "bramble.service sets {name}, and the cluster's own revocation list would replace that one. Revoke its certificates \
-             with `bramble cluster revoke`, remove the variable, and install the new folder"
-        ))),
+        Some(name) => {
+            Err(failure(format!("bramble.service sets {name}, and the cluster's own revocation list would replace that one"))
+                .remedy("Revoke its certificates with `bramble cluster revoke`, remove the variable, and install the new folder"))
+        }
         None => Ok(()),
     }
 }

@@ -19,7 +19,7 @@ use crate::config::Tls;
 use crate::host::{MIN_VALID_UNIX_TIME, OsRandom, Random as _, unix_time};
 use crate::net::tls::key_list::{Fingerprint, KeyList};
 use crate::net::tls::{client_config, pem};
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, Result, failure};
 
 const CA_NAME: &str = "bramble-ca";
 /// The common name of the boards' client certificates. With auth enabled it is the user, and this one always exists.
@@ -47,27 +47,26 @@ pub struct Issuance<'a> {
 
 impl Authority {
     /// Creates the CA in `dir`, or completes one whose creation was interrupted.
-    pub fn create(dir: &Path) -> Result<(), Exit> {
+    pub fn create(dir: &Path) -> Result<()> {
         let key = load_or_generate_key(&dir.join(CA_KEY))?;
         folder::write(&dir.join(CA_CERT), &ca_params().self_signed(&key).map_err(cannot_issue)?.pem())
     }
 
     /// Loads the CA in `dir`.
-    pub fn load(dir: &Path) -> Result<Authority, Exit> {
+    pub fn load(dir: &Path) -> Result<Authority> {
         let certificate = folder::read(&dir.join(CA_CERT))?;
         let path = dir.join(CA_KEY);
         match load_key(&path)? {
             Some(key) if certifies(&certificate, &key) => Ok(Authority { certificate, issuer: Issuer::new(ca_params(), key) }),
-            _ => Err(Exit::error(format!(
-                "{} is missing or is not the key of {CA_CERT}: put the CA's key back, or move the directory away \
-                 and run `bramble cluster new-ca --ssh` with the address of a board",
-                path.display()
-            ))),
+            _ => Err(failure(format!("{} is missing or is not the key of {CA_CERT}", path.display())).remedy(
+                "put the CA's key back, or move the directory away and run `bramble cluster new-ca --ssh` with the address of \
+                 a board",
+            )),
         }
     }
 
     /// Writes a board's keys and certificates into `dir`.
-    pub fn issue(&self, board: &Board, dir: &Path, issuance: &Issuance<'_>) -> Result<(), Exit> {
+    pub fn issue(&self, board: &Board, dir: &Path, issuance: &Issuance<'_>) -> Result<()> {
         let mut hosts = board.addresses.clone();
         for host in [&board.name.to_ascii_lowercase(), "localhost", "127.0.0.1", "::1"] {
             if !hosts.iter().any(|known| known == host) {
@@ -82,7 +81,7 @@ impl Authority {
     }
 
     /// Writes the key and both certificates of the client `name` into `dir`.
-    pub fn issue_client(&self, name: &str, dir: &Path, issuance: &Issuance<'_>) -> Result<(), Exit> {
+    pub fn issue_client(&self, name: &str, dir: &Path, issuance: &Issuance<'_>) -> Result<()> {
         let mut gateway = client_params(name)?;
         gateway.distinguished_name = DistinguishedName::new();
         gateway.distinguished_name.push(DnType::OrganizationalUnitName, name);
@@ -90,13 +89,7 @@ impl Authority {
         self.certify(gateway, &dir.join(GATEWAY_CERT), &dir.join(CLIENT_KEY), issuance)
     }
 
-    fn certify(
-        &self,
-        mut params: CertificateParams,
-        cert_file: &Path,
-        key_file: &Path,
-        issuance: &Issuance<'_>,
-    ) -> Result<(), Exit> {
+    fn certify(&self, mut params: CertificateParams, cert_file: &Path, key_file: &Path, issuance: &Issuance<'_>) -> Result<()> {
         let mut key = load_or_generate_key(key_file)?;
         if issuance.revoked.contains(&fingerprint(&key)) {
             key = generate_key(key_file)?;
@@ -114,7 +107,7 @@ impl Authority {
 /// Writes a new CA's certificate into the empty `dir`, with the keys and certificates of a member on loopback and of its client.
 ///
 /// They expire with the CA, so nothing renews them, and the CA's key is not stored. [`check`] fails until all files are there.
-pub fn issue_for_loopback(dir: &Path) -> Result<(), Exit> {
+pub fn issue_for_loopback(dir: &Path) -> Result<()> {
     let ca_key = KeyPair::generate().map_err(cannot_issue)?;
     let ca = ca_params().self_signed(&ca_key).map_err(cannot_issue)?;
     let issuer = Issuer::new(ca_params(), ca_key);
@@ -130,13 +123,13 @@ pub fn issue_for_loopback(dir: &Path) -> Result<(), Exit> {
 }
 
 /// The parameters of a client certificate. It has no host name, and the peer port requires the name `localhost`.
-fn client_params(user: &str) -> Result<CertificateParams, Exit> {
+fn client_params(user: &str) -> Result<CertificateParams> {
     let mut params = params(user, &[])?;
     params.extended_key_usages = vec![ClientAuth];
     Ok(params)
 }
 
-fn params(common_name: &str, hosts: &[String]) -> Result<CertificateParams, Exit> {
+fn params(common_name: &str, hosts: &[String]) -> Result<CertificateParams> {
     let mut params = CertificateParams::new(hosts).map_err(cannot_issue)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
@@ -155,13 +148,13 @@ fn ca_params() -> CertificateParams {
     params
 }
 
-fn cannot_issue(error: rcgen::Error) -> Exit {
-    Exit::error(format!("cannot issue a certificate: {error}"))
+fn cannot_issue(error: rcgen::Error) -> CommandError {
+    failure(format!("cannot issue a certificate: {error}"))
 }
 
-fn load_key(path: &Path) -> Result<Option<KeyPair>, Exit> {
+fn load_key(path: &Path) -> Result<Option<KeyPair>> {
     let Some(text) = folder::read_if_exists(path)? else { return Ok(None) };
-    let damaged = || Exit::error(format!("{} is damaged, or `bramble cluster` did not write it", path.display()));
+    let damaged = || failure(format!("{} is damaged, or `bramble cluster` did not write it", path.display()));
     parse_key(&text).map(Some).ok_or_else(damaged)
 }
 
@@ -169,11 +162,11 @@ fn parse_key(text: &str) -> Option<KeyPair> {
     KeyPair::from_pkcs8_der_and_sign_algo(&first_block(text).into(), &rcgen::PKCS_ECDSA_P256_SHA256).ok()
 }
 
-fn load_or_generate_key(path: &Path) -> Result<KeyPair, Exit> {
+fn load_or_generate_key(path: &Path) -> Result<KeyPair> {
     load_key(path)?.map_or_else(|| generate_key(path), Ok)
 }
 
-fn generate_key(path: &Path) -> Result<KeyPair, Exit> {
+fn generate_key(path: &Path) -> Result<KeyPair> {
     let key = KeyPair::generate().map_err(cannot_issue)?;
     folder::write(path, &key.serialize_pem())?;
     Ok(key)
@@ -191,7 +184,7 @@ fn certifies(certificate: &str, key: &KeyPair) -> bool {
 }
 
 /// The keys that a folder holds or has a certificate for. Damaged files are skipped.
-pub fn fingerprints(dir: &Path) -> Result<Vec<Fingerprint>, Exit> {
+pub fn fingerprints(dir: &Path) -> Result<Vec<Fingerprint>> {
     let mut found = Vec::new();
     for (cert_file, key_file) in [(MEMBER_CERT, MEMBER_KEY), (CLIENT_CERT, CLIENT_KEY)] {
         let certificate = folder::read_if_exists(&dir.join(cert_file))?.unwrap_or_default();
@@ -224,15 +217,15 @@ pub fn tls(dir: &Path, cert_file: &str, key_file: &str) -> Tls {
 }
 
 /// Checks that the certificates in a board's folder load, match their keys and have not expired.
-pub fn check(dir: &Path) -> Result<(), Exit> {
+pub fn check(dir: &Path) -> Result<()> {
     for (cert_file, key_file) in [(MEMBER_CERT, MEMBER_KEY), (CLIENT_CERT, CLIENT_KEY)] {
-        client_config(&tls(dir, cert_file, key_file)).map_err(|why| Exit::error(format!("{why}. Copy the folder again")))?;
+        client_config(&tls(dir, cert_file, key_file)).map_err(|why| failure(why).remedy("Copy the folder again"))?;
         let path = dir.join(cert_file);
         let der = first_block(&folder::read(&path)?);
         let expiry = X509Certificate::from_der(&der).map_or(0, |(_, parsed)| parsed.validity().not_after.timestamp());
         if u64::try_from(expiry).unwrap_or(0) <= unix_time().as_secs() {
             let path = path.display();
-            return Err(Exit::error(format!("{path} has expired: check this board's clock, or run `bramble cluster renew`")));
+            return Err(failure(format!("{path} has expired")).remedy("check this board's clock, or run `bramble cluster renew`"));
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::roster::{CLIENT_PORT, MAX_NAME_BYTES, Roster};
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY};
 use crate::error::Fault;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// Starts the name of a client's folder. A board's name has no underscore.
 const FOLDER_PREFIX: &str = "client_";
@@ -25,7 +25,7 @@ pub fn folder_name(name: &str) -> String {
 }
 
 /// The clients that have a folder in `dir`, sorted.
-pub fn list(dir: &Path) -> Result<Vec<String>, Exit> {
+pub fn list(dir: &Path) -> Result<Vec<String>> {
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let entries = entries.map_err(|error| Fault::io("list", dir, &error))?;
     let folders = entries.iter().filter(|entry| entry.path().is_dir());
@@ -36,7 +36,7 @@ pub fn list(dir: &Path) -> Result<Vec<String>, Exit> {
 }
 
 /// Writes the variables for `etcdctl` and `bramble` into a client's folder.
-pub fn write_environment(dir: &Path, roster: &Roster) -> Result<(), Exit> {
+pub fn write_environment(dir: &Path, roster: &Roster) -> Result<()> {
     let endpoints = roster.join(",", &|board| board.url(CLIENT_PORT));
     let text = format!(
         "# Source this file from within its folder.\nexport ETCDCTL_ENDPOINTS='{endpoints}'\n\

@@ -10,7 +10,7 @@ use std::path::Path;
 use super::roster::{Board, Roster, RosterFile};
 use crate::board::machine::folder::{self, HISTORY, ISSUED, REVOKED, ROSTER};
 use crate::net::tls::key_list::KeyList;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// One copy. A list is empty if the release that wrote the copy did not keep it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub struct Record {
 
 impl Record {
     /// Reads the copy in `dir`. If that is a board's folder, it also returns that board.
-    pub fn read(dir: &Path) -> Result<(Record, Option<Board>), Exit> {
+    pub fn read(dir: &Path) -> Result<(Record, Option<Board>)> {
         Record::assemble(RosterFile::read(dir)?, |name| read_list(&dir.join(name)))
     }
 
@@ -47,13 +47,13 @@ impl Record {
     }
 
     /// Writes the issued and the revoked keys into `dir`.
-    pub fn write_keys(&self, dir: &Path) -> Result<(), Exit> {
+    pub fn write_keys(&self, dir: &Path) -> Result<()> {
         folder::write(&dir.join(ISSUED), &self.issued.to_text())?;
         folder::write(&dir.join(REVOKED), &self.revoked.to_text())
     }
 
     /// Writes the history into `dir`. Call it last, so that a copy whose update was interrupted still counts as outdated.
-    pub fn write_history(&self, dir: &Path) -> Result<(), Exit> {
+    pub fn write_history(&self, dir: &Path) -> Result<()> {
         folder::write(&dir.join(HISTORY), &self.history.to_text())
     }
 
@@ -88,9 +88,9 @@ impl Record {
 }
 
 /// Reads one list. It is empty if the file does not exist.
-pub fn read_list(path: &Path) -> Result<KeyList, Exit> {
+pub fn read_list(path: &Path) -> Result<KeyList> {
     let Some(text) = folder::read_if_exists(path)? else { return Ok(KeyList::default()) };
-    KeyList::parse(&text).map_err(|why| Exit::error(format!("cannot use {}: {why}. Put a good copy back", path.display())))
+    KeyList::parse(&text).map_err(|why| failure(format!("cannot use {}: {why}", path.display())).remedy("Put a good copy back"))
 }
 
 fn newest_first<'r>(records: &[&'r Record]) -> Vec<&'r Record> {

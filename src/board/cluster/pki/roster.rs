@@ -22,7 +22,7 @@ use std::path::Path;
 use crate::board::machine::folder::{self, CA_CERT, CA_KEY, HISTORY, ISSUED, REVOKED, ROSTER};
 use crate::go::quote;
 use crate::net::tls::key_list::word_lines;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, Exit, failure};
 
 /// The port on which every board serves clients.
 pub const CLIENT_PORT: u16 = 2379;
@@ -175,7 +175,7 @@ impl Roster {
 
     /// Reads the file in `dir`. If that is a board's folder, it also returns that board.
     pub fn read(dir: &Path) -> Result<(Roster, Option<Board>), Exit> {
-        RosterFile::read(dir).map(|file| (file.roster, file.this))
+        Ok(RosterFile::read(dir).map(|file| (file.roster, file.this))?)
     }
 
     /// Parses the text of the file. The error follows "cannot use FILE:".
@@ -186,12 +186,14 @@ impl Roster {
 
 impl RosterFile {
     /// Reads the file in `dir`.
-    pub fn read(dir: &Path) -> Result<RosterFile, Exit> {
+    pub fn read(dir: &Path) -> Result<RosterFile, CommandError> {
         let path = dir.join(ROSTER);
         let Some(text) = folder::read_if_exists(&path)? else {
-            return Err(Exit::error(format!("{} does not exist: name a directory from `bramble cluster init`", path.display())));
+            return Err(
+                failure(format!("{} does not exist", path.display())).remedy("name a directory from `bramble cluster init`")
+            );
         };
-        RosterFile::parse(&text).map_err(|why| Exit::error(format!("cannot use {}: {why}", path.display())))
+        RosterFile::parse(&text).map_err(|why| failure(format!("cannot use {}: {why}", path.display())))
     }
 
     /// The text of the file.

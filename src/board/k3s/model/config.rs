@@ -10,7 +10,7 @@ use crate::board::machine::folder;
 use crate::board::machine::service::Unit;
 use crate::config::yaml::{self, Node};
 use crate::error::Fault;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// The setting that selects the datastore.
 pub const ENDPOINT: &str = "datastore-endpoint";
@@ -75,7 +75,7 @@ impl Assignment {
 
 impl Settings {
     /// Reads the settings of `unit`.
-    pub fn read(unit: &Unit) -> Result<Settings, Exit> {
+    pub fn read(unit: &Unit) -> Result<Settings> {
         let command = unit.property("ExecStart").split(" ; ").find_map(|field| field.strip_prefix("argv[]="));
         Settings::of(command.unwrap_or_default(), &unit.environment()?)
     }
@@ -139,7 +139,7 @@ impl Settings {
     }
 
     /// Reads the settings of a unit with this command line and environment.
-    pub(in crate::board) fn of(command: &str, environment: &[(String, String)]) -> Result<Settings, Exit> {
+    pub(in crate::board) fn of(command: &str, environment: &[(String, String)]) -> Result<Settings> {
         let command = split_command(&expand_variables(command, environment));
         let flags = parse_flags(&command);
         let mut assignments: Vec<Assignment> = environment.iter().filter_map(parse_variable).collect();
@@ -207,9 +207,9 @@ fn list_drop_ins(dir: &Path) -> Result<Vec<PathBuf>, Fault> {
     Ok(paths)
 }
 
-fn read_file(path: &Path, origin: &Origin) -> Result<Vec<Assignment>, Exit> {
+fn read_file(path: &Path, origin: &Origin) -> Result<Vec<Assignment>> {
     let text = folder::read_if_exists(path)?.unwrap_or_default();
-    let invalid = |line: usize, why: &str| Exit::error(format!("cannot read {}, line {line}: {why}", path.display()));
+    let invalid = |line: usize, why: &str| failure(format!("cannot read {}, line {line}: {why}", path.display()));
     let entries = match yaml::parse(text.trim_start_matches('\u{feff}')).map_err(|(line, why)| invalid(line, &why))?.0 {
         Node::Map(entries) => entries,
         Node::Null => Vec::new(),
@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(settings.server_dir(), Path::new("/d/server"));
     }
 
-    fn read(main: &str, drop_in: &str, flags: &str) -> Result<Settings, Exit> {
+    fn read(main: &str, drop_in: &str, flags: &str) -> Result<Settings> {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("k.d")).unwrap();
         fs::write(dir.path().join("k"), main).unwrap();
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn settings_that_locate_the_data_must_be_understood() {
         for text in ["datastore-endpoint: {url: x}", "d+: [[x]]", "token: 1.5", "datastore-endpoint=http://x", "- a"] {
-            assert!(read(text, "", "").is_err_and(|exit| exit.text.contains("line 1")), "{text}");
+            assert!(read(text, "", "").is_err_and(|error| error.cause.contains("line 1")), "{text}");
         }
         assert_eq!(read("", "", "--token -abc").unwrap().get("token").unwrap().value, "-abc");
         assert!(read("node-label: {a: b}", "# empty", "").is_ok());

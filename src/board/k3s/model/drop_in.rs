@@ -12,7 +12,7 @@ use crate::board::machine::paths::K3S_DROP_IN;
 use crate::board::machine::service::{Service, k3s};
 use crate::config::LOOPBACK_TLS_DIR;
 use crate::host::crc32c::crc32c;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// The name of the file among k3s's drop-ins.
 pub const NAME: &str = "bramble.yaml";
@@ -37,7 +37,7 @@ pub struct DropIn {
 
 impl DropIn {
     /// Reads the files that k3s with these `settings` would read.
-    pub fn read(settings: &Settings) -> Result<DropIn, Exit> {
+    pub fn read(settings: &Settings) -> Result<DropIn> {
         let path = settings.drop_in_dir.join(NAME);
         let read = |path: &Path| folder::read_if_exists(path).map(Option::unwrap_or_default);
         Ok(DropIn { texts: Texts { config: read(&path)?, unit: read(Path::new(K3S_DROP_IN))? }, path })
@@ -65,7 +65,7 @@ impl DropIn {
     }
 
     /// The texts that select `service`. `None` if it has certificates or a socket of the operator's own.
-    pub fn with_service(&self, service: &Service, settings: &Settings, is_sole_server: bool) -> Result<Option<Texts>, Exit> {
+    pub fn with_service(&self, service: &Service, settings: &Settings, is_sole_server: bool) -> Result<Option<Texts>> {
         if service.boards.is_some() {
             return if self.selects_by_variable(settings) { self.with_folder_variables() } else { self.with_folder() }.map(Some);
         }
@@ -87,12 +87,12 @@ impl DropIn {
     }
 
     /// The texts with the endpoints and certificates of the installed folder.
-    pub fn with_folder(&self) -> Result<Texts, Exit> {
+    pub fn with_folder(&self) -> Result<Texts> {
         Ok(Texts { config: folder_settings()? + &self.without_datastore().config, unit: String::new() })
     }
 
     /// The same as variables, which an agent ignores.
-    pub fn with_folder_variables(&self) -> Result<Texts, Exit> {
+    pub fn with_folder_variables(&self) -> Result<Texts> {
         let convert = |line: &str| match line.strip_prefix("datastore-").and_then(|setting| setting.split_once(": ")) {
             Some((name, value)) => {
                 format!("Environment=K3S_DATASTORE_{}={}\n", name.to_ascii_uppercase(), value.trim_matches('"'))
@@ -121,7 +121,7 @@ impl DropIn {
     }
 
     /// Replaces each file atomically and durably. The first overrides the second, so its change alone selects the datastore.
-    pub fn write(&self, texts: &Texts) -> Result<(), Exit> {
+    pub fn write(&self, texts: &Texts) -> Result<()> {
         if texts.unit.is_empty() && !self.texts.unit.contains(ENDPOINT_DIRECTIVE) {
             folder::remove(Path::new(K3S_DROP_IN))?;
         }
@@ -132,13 +132,13 @@ impl DropIn {
 }
 
 /// Replaces the drop-in of the unit.
-pub fn write_unit(text: &str) -> Result<(), Exit> {
+pub fn write_unit(text: &str) -> Result<()> {
     write_file(Path::new(K3S_DROP_IN), text, true)?;
     k3s::reload()
 }
 
 /// The variables that the drop-in of the unit sets.
-pub fn unit_variables() -> Result<Vec<(String, String)>, Exit> {
+pub fn unit_variables() -> Result<Vec<(String, String)>> {
     let text = folder::read_if_exists(Path::new(K3S_DROP_IN))?.unwrap_or_default();
     let pairs = text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
     Ok(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
@@ -152,13 +152,13 @@ fn operators_lines(config: &str) -> String {
     config.lines().filter(|line| !is_own(line)).map(|line| format!("{line}\n")).collect()
 }
 
-fn folder_settings() -> Result<String, Exit> {
+fn folder_settings() -> Result<String> {
     let read = |name: &str| folder::read(&Path::new(INSTALLED).join(name));
     // A new certificate has the old one's path, and needs a restart too.
     Ok(format!("{}{STAMP}{:08x}\n", read("k3s.yaml")?, crc32c(read(CLIENT_CERT)?.as_bytes())))
 }
 
-fn write_file(path: &Path, text: &str, is_public: bool) -> Result<(), Exit> {
+fn write_file(path: &Path, text: &str, is_public: bool) -> Result<()> {
     if text.trim().is_empty() {
         return folder::remove(path);
     }

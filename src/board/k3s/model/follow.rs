@@ -16,7 +16,7 @@ use crate::board::cluster::pki::roster::Board;
 use crate::board::machine::folder::{self, NOTICE};
 use crate::board::machine::paths::{K3S_DROP_IN, RESTART_MARKER};
 use crate::board::machine::service::{Service, k3s};
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// Where k3s gets the settings.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ enum Channel {
 
 /// Updates k3s's drop-ins, and restarts a running k3s if that changes them. `boards` has the present and the previous addresses.
 /// With `waits`, it returns when k3s is ready, so that servers restart one at a time.
-pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
+pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
     let installation @ Installation { role, settings, drop_in, .. } = &Installation::read()?;
     let own = drop_in.origin();
     let origin = settings.origin(ENDPOINT);
@@ -75,7 +75,7 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<(), Exit> {
 }
 
 /// Gives the loopback certificates to a k3s that has used the store without them. It takes effect at k3s's next start.
-pub fn follow_loopback_tls() -> Result<(), Exit> {
+pub fn follow_loopback_tls() -> Result<()> {
     let service = Service::inspect()?;
     let k3s = Installation::read()?;
     let facts = K3sFacts::ask(&k3s, &service);

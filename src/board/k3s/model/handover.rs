@@ -8,7 +8,7 @@ use super::journal::Direction;
 use crate::board::machine::folder;
 use crate::board::machine::paths::{HANDOVER_DIR, HANDOVER_JOURNAL, HOLD};
 use crate::board::machine::service::k3s;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -97,7 +97,7 @@ impl Handover {
     }
 
     /// Reads the record, if there is one. If the owner has lifted the hold, the recorded end of the log is void.
-    pub fn read() -> Result<Option<Handover>, Exit> {
+    pub fn read() -> Result<Option<Handover>> {
         let Some(text) = folder::read_if_exists(Path::new(HANDOVER_JOURNAL))? else { return Ok(None) };
         let mut record = Handover::parse(&text)?;
         match record.stage {
@@ -112,21 +112,21 @@ impl Handover {
         Ok(Some(record))
     }
 
-    fn parse(text: &str) -> Result<Handover, Exit> {
+    fn parse(text: &str) -> Result<Handover> {
         let record = serde_json::from_str(text).ok().filter(|record: &Handover| record.version == FORMAT_VERSION);
         record.ok_or_else(|| {
-            Exit::error(format!("{HANDOVER_JOURNAL}, the record of an interrupted `bramble k3s`, is damaged or too new"))
+            failure(format!("{HANDOVER_JOURNAL}, the record of an interrupted `bramble k3s`, is damaged or too new"))
         })
     }
 
     /// Durably records that the board is at `stage`.
-    pub fn enter(&mut self, stage: Stage) -> Result<(), Exit> {
+    pub fn enter(&mut self, stage: Stage) -> Result<()> {
         self.stage = stage;
         folder::write(Path::new(HANDOVER_JOURNAL), &crate::json::to_string(self))
     }
 
     /// Records that nothing remains to be done.
-    pub fn remove() -> Result<(), Exit> {
+    pub fn remove() -> Result<()> {
         folder::remove(Path::new(HANDOVER_JOURNAL))?;
         // Only a copy of the board's folder is left.
         _ = std::fs::remove_dir_all(HANDOVER_DIR);
@@ -144,7 +144,7 @@ pub const UNFINISHED: &str = "A change of the k3s servers' datastore has not fin
                               still runs, repeat it on any machine that reaches all boards.";
 
 /// Stops k3s, and keeps it from starting, also after a reboot.
-pub fn hold() -> Result<(), Exit> {
+pub fn hold() -> Result<()> {
     let text =
         format!("# k3s waits while its datastore changes. See: sudo bramble k3s status\n[Unit]\nAssertPathExists=!{HOLD}\n");
     folder::write(Path::new(HOLD), &text)?;
@@ -158,7 +158,7 @@ pub fn is_held() -> bool {
 }
 
 /// Lifts the hold, and begins k3s's start.
-pub fn release() -> Result<(), Exit> {
+pub fn release() -> Result<()> {
     folder::remove(Path::new(HOLD))?;
     k3s::reload()?;
     k3s::query().map_or(Ok(()), |_| k3s::start())

@@ -15,7 +15,7 @@ use crate::board::cluster::pki::roster::{Board, CLIENT_PORT};
 use crate::board::machine::service::{Service, Unit, UnitState, k3s};
 use crate::config::Url;
 use crate::pending_file::parent;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// The token with which k3s encrypts its CAs in the store. Backups carry it under this path, whatever k3s's `data-dir` is.
 pub const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
@@ -56,7 +56,7 @@ pub struct Installation {
 
 impl Installation {
     /// Fails if the settings cannot be interpreted.
-    pub fn read() -> Result<Installation, Exit> {
+    pub fn read() -> Result<Installation> {
         let unit = k3s::query();
         let settings = match &unit {
             Some(unit) => Settings::read(unit)?,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::board::machine::folder;
 use crate::board::machine::paths::SWITCH_JOURNAL;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -62,24 +62,25 @@ impl Journal {
     }
 
     /// Reads the record, if there is one.
-    pub fn read() -> Result<Option<Journal>, Exit> {
+    pub fn read() -> Result<Option<Journal>> {
         folder::read_if_exists(Path::new(SWITCH_JOURNAL))?.as_deref().map(Journal::parse).transpose()
     }
 
-    fn parse(text: &str) -> Result<Journal, Exit> {
+    fn parse(text: &str) -> Result<Journal> {
         serde_json::from_str(text).ok().filter(|journal: &Journal| journal.version == FORMAT_VERSION).ok_or_else(|| {
-            Exit::error(format!("{SWITCH_JOURNAL}, the record of an interrupted `bramble k3s`, is damaged or too new: remove it"))
+            failure(format!("{SWITCH_JOURNAL}, the record of an interrupted `bramble k3s`, is damaged or too new"))
+                .remedy("remove it")
         })
     }
 
     /// Writes the record durably.
-    pub fn save(&self) -> Result<(), Exit> {
-        let text = serde_json::to_string(self).map_err(|error| Exit::error(format!("cannot write {SWITCH_JOURNAL}: {error}")))?;
+    pub fn save(&self) -> Result<()> {
+        let text = serde_json::to_string(self).map_err(|error| failure(format!("cannot write {SWITCH_JOURNAL}: {error}")))?;
         folder::write(Path::new(SWITCH_JOURNAL), &text)
     }
 
     /// Records that nothing remains to be done.
-    pub fn remove(self) -> Result<(), Exit> {
+    pub fn remove(self) -> Result<()> {
         folder::remove(Path::new(SWITCH_JOURNAL))
     }
 }

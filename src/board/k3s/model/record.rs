@@ -13,7 +13,7 @@ use crate::backup::Attachment;
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::Tuning;
 use crate::escape::shell_argument;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// The path under which backups carry the record. No such file exists on a board.
 pub const PATH: &str = "/var/lib/rancher/k3s/server/bramble-installation.json";
@@ -97,8 +97,8 @@ impl K3sRecord {
     }
 
     /// The record as a carried file.
-    pub fn to_file(&self) -> Result<Attachment, Exit> {
-        let json = serde_json::to_vec(self).map_err(|error| Exit::error(format!("cannot record k3s's settings: {error}")))?;
+    pub fn to_file(&self) -> Result<Attachment> {
+        let json = serde_json::to_vec(self).map_err(|error| failure(format!("cannot record k3s's settings: {error}")))?;
         Ok(Attachment::new(Path::new(PATH), 0o600, json)?)
     }
 

@@ -16,7 +16,7 @@ use super::token::Fit;
 use crate::board::machine::service::Service;
 use crate::pending_file::parent;
 use crate::server::{K3sFinding, K3sReport, K3sTopic};
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, Result, failure};
 
 /// The result of an inspection.
 pub struct Assessment {
@@ -28,9 +28,9 @@ pub struct Assessment {
 
 impl Assessment {
     /// Inspects k3s, and asks the service about its store. It takes no lock.
-    pub fn take() -> Result<Assessment, Exit> {
+    pub fn take() -> Result<Assessment> {
         if !rustix::process::geteuid().is_root() {
-            return Err(Exit::error("only root can read k3s's settings: run this with sudo"));
+            return Err(failure("only root can read k3s's settings").remedy("run this with sudo"));
         }
         let service = Service::inspect()?;
         let facts = Installation::read().map(|k3s| K3sFacts::ask(&k3s, &service));
@@ -169,8 +169,8 @@ fn print_finding(finding: &K3sFinding) {
     }
 }
 
-fn unreadable(error: &Exit) -> K3sReport {
-    let message = format!("Bramble cannot tell which datastore k3s uses, because it {}.", error.text);
+fn unreadable(error: &CommandError) -> K3sReport {
+    let message = format!("Bramble cannot tell which datastore k3s uses, because it {error}.");
     let findings = vec![K3sFinding { id: K3sTopic::Datastore, message, command: None }];
     K3sReport { state: "unknown".into(), summary: "has settings that cannot be read".into(), findings }
 }

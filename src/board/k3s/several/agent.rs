@@ -17,12 +17,12 @@ use crate::board::k3s::model::report;
 use crate::board::machine::paths::CLAIM;
 use crate::board::remote::ssh::folder_files;
 use crate::error::Fault;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure, misuse};
 
 /// Runs the step `name`, or with `serve` those that a coordinator sends.
-pub fn run(name: &str, argument: Option<&str>, timeout: Duration) -> Result<(), Exit> {
+pub fn run(name: &str, argument: Option<&str>, timeout: Duration) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
-        return Err(Exit::error("k3s step changes the service: run it with sudo"));
+        return Err(failure("k3s step changes the service").remedy("run it with sudo"));
     }
     if name == "serve" {
         return serve();
@@ -32,17 +32,17 @@ pub fn run(name: &str, argument: Option<&str>, timeout: Duration) -> Result<(), 
     let step = match (name, argument) {
         ("prepare", Some(dir)) => {
             check_can_prepare(Path::new(dir))?;
-            Step::Prepare(folder_files(Path::new(dir)).map_err(Exit::error)?)
+            Step::Prepare(folder_files(Path::new(dir)).map_err(failure)?)
         }
         ("install", None) => Step::Install(record.converted.is_some()),
         ("drain", None) => Step::Drain(None),
         ("join", Some(server)) => Step::Join(server.to_owned()),
         // Only a coordinator can tell that no server has written.
         ("revert", None) if record.has_served && record.stage != Stage::Reverting => {
-            return Err(Exit::error("the old etcd may lack writes. Nothing was changed. Return with `bramble k3s leave --ssh`"));
+            return Err(failure("the old etcd may lack writes").unchanged().remedy("Return with `bramble k3s leave --ssh`"));
         }
         _ => serde_json::from_value(name.into()).ok().filter(|_| argument.is_none()).ok_or_else(|| {
-            Exit::bad_args("unknown step, or wrong argument. See \"Without ssh\" in /usr/share/doc/bramble/docs/migration.md")
+            misuse("unknown step, or wrong argument").remedy("See \"Without ssh\" in /usr/share/doc/bramble/docs/migration.md")
         })?,
     };
     claim()?;
@@ -55,24 +55,25 @@ pub fn run(name: &str, argument: Option<&str>, timeout: Duration) -> Result<(), 
 }
 
 /// The checks of a coordinator, as far as one board can make them.
-fn check_can_prepare(dir: &Path) -> Result<(), Exit> {
+fn check_can_prepare(dir: &Path) -> Result<()> {
     let (roster, this) = Roster::read(dir)?;
     let report =
-        inspect::report(&roster.boards, &this.ok_or_else(|| Exit::error("name this board's folder inside that directory"))?)?;
+        inspect::report(&roster.boards, &this.ok_or_else(|| failure("name this board's folder inside that directory"))?)?;
     let lacks_boards = report.membership.is_some_and(|view| view.members.len() != roster.boards.len());
-    let obstacle = report.obstacle.or(lacks_boards.then(|| "the folder's boards are not etcd's members".to_owned()));
-    obstacle.map_or(Ok(()), |obstacle| Err(Exit::error(format!("{obstacle}. Nothing was changed"))))?;
+    if let Some(obstacle) = report.obstacle.or(lacks_boards.then(|| failure("the folder's boards are not etcd's members"))) {
+        return Err(obstacle.unchanged());
+    }
     for line in report.details.into_iter().chain(report.risks.iter().map(|risk| format!("Warning: {risk}."))) {
         println_escaped!("{line}");
     }
     Ok(())
 }
 
-fn serve() -> Result<(), Exit> {
+fn serve() -> Result<()> {
     println_lossy!("\n{GREETING}");
     let mut has_claimed = false;
     for line in io::stdin().lines().map_while(Result::ok) {
-        let request = serde_json::from_str(&line).map_err(|_| Exit::error("`k3s step serve` is for `k3s switch --ssh`"))?;
+        let request = serde_json::from_str(&line).map_err(|_| failure("`k3s step serve` is for `k3s switch --ssh`"))?;
         let _lock = lock()?;
         match request {
             AgentRequest::Inspect { boards, this } => respond(inspect::named(&boards, this)),
@@ -91,12 +92,12 @@ fn serve() -> Result<(), Exit> {
     Ok(())
 }
 
-fn respond(result: Result<impl Serialize, Exit>) {
-    println_lossy!("\n{RESPONSE}{}", crate::json::to_string(&result.map_err(|exit| exit.text)));
+fn respond(result: Result<impl Serialize>) {
+    println_lossy!("\n{RESPONSE}{}", crate::json::to_string(&result));
 }
 
 /// Waits for the step of a coordinator that may have vanished.
-fn lock() -> Result<File, Exit> {
+fn lock() -> Result<File> {
     let failed = |error| Fault::io("lock", Path::new(CLAIM), &error);
     let file = File::options().create(true).append(true).mode(0o600).open(CLAIM).map_err(failed)?;
     if file.try_lock().is_err() {
@@ -106,23 +107,22 @@ fn lock() -> Result<File, Exit> {
     Ok(file)
 }
 
-fn claim() -> Result<(), Exit> {
+fn claim() -> Result<()> {
     Ok(fs::write(CLAIM, std::process::id().to_string()).map_err(|error| Fault::io("write", Path::new(CLAIM), &error))?)
 }
 
-fn check_claim() -> Result<(), Exit> {
+fn check_claim() -> Result<()> {
     let is_own = fs::read_to_string(CLAIM).is_ok_and(|pid| pid == std::process::id().to_string());
-    if is_own { Ok(()) } else { Err(Exit::error("another command has taken over")) }
+    if is_own { Ok(()) } else { Err(failure("another command has taken over")) }
 }
 
-fn take(step: &Step, timeout: Duration) -> Result<Handover, Exit> {
+fn take(step: &Step, timeout: Duration) -> Result<Handover> {
     let record = &mut inspect::record()?;
     if !step.stages().contains(&record.stage) {
         let needed = Vec::from_iter(step.stages().iter().copied().map(stage_name)).join(" or ");
-        return Err(Exit::error(format!(
-            "this board's stage is {}, and the step needs {needed}. Nothing was changed",
-            stage_name(record.stage)
-        )));
+        return Err(
+            failure(format!("this board's stage is {}, and the step needs {needed}", stage_name(record.stage))).unchanged()
+        );
     }
     match step {
         Step::Pause | Step::Revert => record.command = Direction::Leave,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::plan::{self, Round, SERVERS};
 use super::protocol::{AgentRequest, Report, Step, argument};
-use super::session::{Failure, Session};
+use super::session::Session;
 use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::facts::Survey;
 use crate::board::cluster::coordinator::workspace::{Options, Workspace};
@@ -15,7 +15,7 @@ use crate::board::k3s::model::handover::{Handover, Stage};
 use crate::board::k3s::model::journal::Direction;
 use crate::board::machine::folder::INSTALLED;
 use crate::board::remote::ssh::folder_files;
-use crate::terminal::{Consent, Exit};
+use crate::terminal::{CommandError, Consent, Result, failure, misuse};
 
 /// One run of a command.
 struct Coordinator<'a> {
@@ -35,20 +35,19 @@ struct Setback {
 }
 
 /// Runs `goal` on `boards`. `leave` takes those of the CA's directory or of this board by default.
-pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: Duration) -> Result<(), Exit> {
+pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: Duration) -> Result<()> {
     if boards.is_empty() && goal == Direction::Leave {
         let known = Roster::read(&options.dir).or_else(|_| Roster::read(Path::new(INSTALLED)));
-        boards = known.map_err(|_| Exit::bad_args("name the boards, or set --out to the directory of their CA"))?.0.boards;
+        boards = known.map_err(|_| misuse("name the boards, or set --out to the directory of their CA"))?.0.boards;
     }
     if goal == Direction::Switch && !SERVERS.contains(&boards.len()) {
-        return Err(Exit::bad_args("name two to five servers. `sudo bramble k3s switch` on one of them prints the line"));
+        return Err(misuse("name two to five servers").remedy("`sudo bramble k3s switch` on one of them prints the line"));
     }
     let mut roster = Roster::default();
-    boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(Exit::bad_args)?;
+    boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(misuse)?;
     let arguments = Vec::from_iter(boards.iter().map(argument));
-    let mut coordinator = Coordinator::inspect(&boards, goal, options, timeout)
-        .map_err(|exit| Exit::error(format!("{}. Nothing was changed", exit.text)))?;
-    let Some((first, _)) = plan::next(&coordinator.reports, goal).map_err(Exit::error)? else {
+    let mut coordinator = Coordinator::inspect(&boards, goal, options, timeout).map_err(CommandError::unchanged)?;
+    let Some((first, _)) = plan::next(&coordinator.reports, goal).map_err(failure)? else {
         println_lossy!("k3s already uses {} on these servers.", datastore(goal));
         return Ok(());
     };
@@ -72,7 +71,7 @@ pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: 
 
 impl<'a> Coordinator<'a> {
     /// Connects to one board at a time, because ssh and sudo may prompt.
-    fn inspect(boards: &[Board], goal: Direction, options: &'a Options, timeout: Duration) -> Result<Coordinator<'a>, Exit> {
+    fn inspect(boards: &[Board], goal: Direction, options: &'a Options, timeout: Duration) -> Result<Coordinator<'a>> {
         let mut coordinator =
             Coordinator { options, timeout, sessions: Vec::new(), reports: Vec::new(), started: Instant::now() };
         for (this, board) in boards.iter().enumerate() {
@@ -82,8 +81,7 @@ impl<'a> Coordinator<'a> {
                 .push(session.call(&AgentRequest::Inspect { boards: boards.iter().map(argument).collect(), this })?);
             coordinator.sessions.push(session);
         }
-        plan::check(&Vec::from_iter(boards.iter().map(|board| board.name.as_str())), &coordinator.reports, goal)
-            .map_err(Exit::error)?;
+        plan::check(&Vec::from_iter(boards.iter().map(|board| board.name.as_str())), &coordinator.reports, goal)?;
         Ok(coordinator)
     }
 
@@ -133,10 +131,10 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Shuts any other coordinator out. The plan holds only if no board has changed since the question.
-    fn claim(&mut self) -> Result<(), Exit> {
+    fn claim(&mut self) -> Result<()> {
         for (session, report) in self.sessions.iter_mut().zip(&self.reports) {
             if session.call::<Handover>(&AgentRequest::Claim)? != report.record {
-                return Err(Exit::error(format!("another command has changed {} meanwhile. Run this again", session.name)));
+                return Err(failure(format!("another command has changed {} meanwhile", session.name)).remedy("Run this again"));
             }
         }
         self.started = Instant::now();
@@ -144,10 +142,12 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Takes the boards to `goal` or, after a failure, back.
-    fn reach(&mut self, goal: Direction, boards: &[String]) -> Result<(), Exit> {
+    fn reach(&mut self, goal: Direction, boards: &[String]) -> Result<()> {
         let reached = if plan::is_returning(&self.reports) { Direction::Leave } else { goal };
-        let stuck = |cause: &str, command: Direction| {
-            Exit::error(format!("{cause}. No write is lost. Remove the cause, and run: {}", command.line_for(boards)))
+        let stuck = |cause: &str, direction: Direction| {
+            failure(cause)
+                .outcome("No write is lost")
+                .remedy(format!("Remove the cause, and run: {}", direction.line_for(boards)))
         };
         let cause = match self.advance(reached) {
             Ok(()) if reached == goal => {
@@ -161,7 +161,7 @@ impl<'a> Coordinator<'a> {
         let back = if goal == Direction::Switch { Direction::Leave } else { Direction::Switch };
         println_escaped!("Returning to {}, because {cause}.", datastore(back));
         Err(match self.advance(back) {
-            Ok(()) => Exit::error(format!("{cause}. k3s runs on {} again, which has every write", datastore(back))),
+            Ok(()) => failure(cause).outcome(format!("k3s runs on {} again, which has every write", datastore(back))),
             Err(second) => stuck(&format!("{cause}. The way back has failed too: {}", second.cause), back),
         })
     }
@@ -188,17 +188,15 @@ impl<'a> Coordinator<'a> {
         let mut can_turn = *step != Step::Finish;
         for &at in boards {
             let session = &mut self.sessions[at];
-            // `cluster install` ends with advice for an owner who runs it by hand.
-            let mut record = session.receive::<Handover>(matches!(step, Step::Install(_) | Step::Resume));
-            if let Err(failure) = &record {
-                causes.push(session.describe(failure));
+            let mut record = session.receive::<Handover>();
+            if let Err(error) = &record {
+                causes.push(error.to_string());
                 // A step that fails may have changed the stage.
-                session.send(&AgentRequest::Claim);
-                record = session.receive(true);
+                record = session.call(&AgentRequest::Claim);
             }
             match record {
                 Ok(record) => self.reports[at].record = record,
-                Err(Failure::Lost | Failure::Refused(_)) => can_turn = false,
+                Err(_) => can_turn = false,
             }
         }
         if causes.is_empty() {

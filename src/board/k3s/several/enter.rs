@@ -32,7 +32,7 @@ use crate::migrate::{self, EtcdMember, Outcome};
 use crate::net::local::is_local;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::server::offline::StoppedMember;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// A directory beside k3s's datastore for temporary copies of the data. Dropping it removes them.
 pub struct Scratch(PathBuf);
@@ -44,14 +44,14 @@ impl Scratch {
     }
 
     /// Creates the directory empty.
-    pub fn create(settings: &Settings) -> Result<Scratch, Exit> {
+    pub fn create(settings: &Settings) -> Result<Scratch> {
         drop(Scratch::of(settings));
         let scratch = Scratch::of(settings);
         folder::create_dir(&scratch.0, 0o700).map(|()| scratch)
     }
 
     /// Saves the stopped member of `config` as a plain snapshot, with the whole of its log.
-    pub fn save(&self, config: &Config) -> Result<PathBuf, Exit> {
+    pub fn save(&self, config: &Config) -> Result<PathBuf> {
         let path = self.0.join("snapshot.db");
         let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
         save(member.verify()?.view, SnapshotWriter::new(Target::open(&path)?, &path, &Encoding::default())?, &|_, _, _| {})?;
@@ -70,7 +70,7 @@ fn staged_folder() -> PathBuf {
 }
 
 /// Keeps the board's folder, so that no later step needs the CA.
-pub fn prepare(record: &mut Handover, files: &[(String, String)]) -> Result<(), Exit> {
+pub fn prepare(record: &mut Handover, files: &[(String, String)]) -> Result<()> {
     let dir = staged_folder();
     Handover::remove()?;
     folder::create_dir(Path::new(HANDOVER_DIR), 0o755)?;
@@ -86,7 +86,7 @@ pub fn prepare(record: &mut Handover, files: &[(String, String)]) -> Result<(), 
 }
 
 /// Stops k3s and with it etcd, and gives the service its disk and its settings.
-pub fn hold(record: &mut Handover) -> Result<(), Exit> {
+pub fn hold(record: &mut Handover) -> Result<()> {
     // The record of an earlier hold, which the owner has lifted, must not become valid again.
     record.enter(Stage::Prepared)?;
     if record.converted.take().is_some() {
@@ -100,7 +100,7 @@ pub fn hold(record: &mut Handover) -> Result<(), Exit> {
     let member = DataDir::at(&dir).member;
     let etcd = EtcdMember::open(&member, None, &service.config)?;
     if etcd.members().len() != record.boards.len() {
-        return Err(Exit::error("etcd's members have changed since the boards were prepared"));
+        return Err(failure("etcd's members have changed since the boards were prepared"));
     }
     let last = etcd.last_entry();
     if let Some(place) = &proposal.place {
@@ -113,7 +113,7 @@ pub fn hold(record: &mut Handover) -> Result<(), Exit> {
 }
 
 /// Turns the service off, and moves a store that has never served out of its way.
-fn clear_store(service: &Service) -> Result<(), Exit> {
+fn clear_store(service: &Service) -> Result<()> {
     service.disable()?;
     service.stop()?;
     service.link_data_dir()?;
@@ -122,7 +122,7 @@ fn clear_store(service: &Service) -> Result<(), Exit> {
 }
 
 /// Converts etcd's member, and then makes that state a cluster of its own. Each conversion is compared with its source.
-pub fn convert(record: &mut Handover) -> Result<(), Exit> {
+pub fn convert(record: &mut Handover) -> Result<()> {
     let service = Service::open("k3s")?;
     let settings = Installation::read()?.settings;
     clear_store(&service)?;
@@ -135,12 +135,12 @@ pub fn convert(record: &mut Handover) -> Result<(), Exit> {
     .outcome
     {
         Outcome::Migrated { revision, keys, .. } => Ok((revision, keys)),
-        _ => Err(Exit::error("another command has filled the store meanwhile")),
+        _ => Err(failure("another command has filled the store meanwhile")),
     };
     let member = Config { data_dir: scratch.0.join("converted"), wal_dir: None, ..service.restore_config() };
     let (revision, keys) = convert(settings.server_dir().join("db/etcd"), &member)?;
     if convert(scratch.save(&member)?, &service.restore_config())? != (revision, keys) {
-        return Err(Exit::error("the new store differs from etcd's data"));
+        return Err(failure("the new store differs from etcd's data"));
     }
     println_lossy!("Converted {keys} keys at revision {revision}, and compared them with the original.");
     record.converted = Some(revision);
@@ -148,7 +148,7 @@ pub fn convert(record: &mut Handover) -> Result<(), Exit> {
 }
 
 /// Makes k3s select Bramble. The endpoint comes first, because without one and without its data k3s would found an empty etcd.
-pub fn retire(record: &mut Handover) -> Result<(), Exit> {
+pub fn retire(record: &mut Handover) -> Result<()> {
     let service = Service::open("k3s")?;
     let k3s = Installation::read()?;
     // Bramble takes etcd's address. `cluster install` adds the other members and the certificates.
@@ -161,9 +161,9 @@ pub fn retire(record: &mut Handover) -> Result<(), Exit> {
 }
 
 /// Installs the folder. `--new-cluster` is safe only on the converted store, so that must still be there.
-pub fn install(record: &mut Handover, founds: bool) -> Result<(), Exit> {
+pub fn install(record: &mut Handover, founds: bool) -> Result<()> {
     if founds && !Service::inspect()?.config.dirs().member.exists() {
-        return Err(Exit::error("the converted store is missing"));
+        return Err(failure("the converted store is missing"));
     }
     let options = install::InstallArgs { new_cluster: founds, no_wait: false, remove: Vec::new(), yes: !founds, dry_run: false };
     install::install(&staged_folder(), &options)?;
@@ -171,7 +171,7 @@ pub fn install(record: &mut Handover, founds: bool) -> Result<(), Exit> {
 }
 
 /// Starts k3s, and waits until this very server has written.
-pub fn start(record: &mut Handover, timeout: Duration) -> Result<(), Exit> {
+pub fn start(record: &mut Handover, timeout: Duration) -> Result<()> {
     let service = Service::open("k3s")?;
     let k3s = Installation::read()?;
     service.enable()?;
@@ -179,13 +179,13 @@ pub fn start(record: &mut Handover, timeout: Duration) -> Result<(), Exit> {
     let is_server = matches!(k3s.role, Role::Server(_));
     if is_server && (k3s.datastore(&service) != Datastore::Bramble || !matches!(facts::ask_for_bootstrap(&service), Ok(Some(_))))
     {
-        return Err(Exit::error("k3s would not find its cluster in Bramble's store"));
+        return Err(failure("k3s would not find its cluster in Bramble's store"));
     }
     record.has_served = true;
     record.enter(Stage::Started)?;
     handover::release()?;
     if is_server && !k3s::wait_until(timeout, &|| has_written(&service, &k3s.settings, revision)) {
-        return Err(Exit::error(format!("k3s has not come up on Bramble within {timeout:?}: see `sudo journalctl -u k3s`")));
+        return Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).remedy("see `sudo journalctl -u k3s`"));
     }
     record.enter(Stage::Serving)
 }
@@ -208,7 +208,7 @@ fn has_written(service: &Service, settings: &Settings, revision: i64) -> bool {
 }
 
 /// Takes over etcd's duties, and takes a backup.
-pub fn finish(record: &Handover) -> Result<(), Exit> {
+pub fn finish(record: &Handover) -> Result<()> {
     let _service = Service::open("k3s")?;
     let k3s = Installation::read()?;
     if matches!(k3s.role, Role::Server(_)) && !is_tombstone(&k3s.sqlite_path()) {

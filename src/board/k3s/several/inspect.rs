@@ -26,7 +26,7 @@ use crate::host::crc32c::crc32c;
 use crate::host::free_bytes;
 use crate::pb::etcdserverpb::{Member, MemberListRequest, RangeRequest, StatusRequest};
 use crate::server::BOOTSTRAP;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// Beside k3s's datastore, a board may hold two temporary copies of the data, and the new store.
 const COPIES: u64 = 3;
@@ -38,7 +38,7 @@ const CRITICAL: &str = "cluster-cidr cluster-dns cluster-domain disable disable-
                         flannel-ipv6-masq secrets-encryption secrets-encryption-provider service-cidr supervisor-metrics";
 
 /// The board's record. Without one, its settings tell the stage.
-pub fn record() -> Result<Handover, Exit> {
+pub fn record() -> Result<Handover> {
     if let Some(record) = Handover::read()? {
         return Ok(record);
     }
@@ -49,16 +49,16 @@ pub fn record() -> Result<Handover, Exit> {
 }
 
 /// Like [`report`], for boards as the command line names them.
-pub fn named(boards: &[String], this: usize) -> Result<Report, Exit> {
-    let boards: Vec<Board> = boards.iter().map(|text| Board::parse(text)).collect::<Result<_, _>>().map_err(Exit::error)?;
-    report(&boards, boards.get(this).ok_or_else(|| Exit::error("the request names no board"))?)
+pub fn named(boards: &[String], this: usize) -> Result<Report> {
+    let boards: Vec<Board> = boards.iter().map(|text| Board::parse(text)).collect::<Result<_, _>>().map_err(failure)?;
+    report(&boards, boards.get(this).ok_or_else(|| failure("the request names no board"))?)
 }
 
 /// Inspects the board `this`, which is one of `boards`.
-pub fn report(boards: &[Board], this: &Board) -> Result<Report, Exit> {
+pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
     check_is_this_board(this)?;
     for board in boards {
-        resolve(&authority(board, "0")).map_err(|why| Exit::error(format!("{why}. Give the boards as NAME=ADDRESS")))?;
+        resolve(&authority(board, "0")).map_err(|why| failure(why).remedy("Give the boards as NAME=ADDRESS"))?;
     }
     let k3s = Installation::read()?;
     let server = matches!(k3s.role, Role::Server(_)).then(|| describe_server(&k3s, boards, this)).transpose()?;
@@ -76,12 +76,11 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report, Exit> {
         Stage::Bramble => Node::inspect().and_then(|node| check_leave(&node, &mut report)),
         _ => Ok(()),
     };
-    // The coordinator says that for all boards.
-    report.obstacle = checked.err().map(|exit| exit.text.replace(". Nothing was changed", ""));
+    report.obstacle = checked.err();
     Ok(report)
 }
 
-fn describe_server(k3s: &Installation, boards: &[Board], this: &Board) -> Result<Server, Exit> {
+fn describe_server(k3s: &Installation, boards: &[Board], this: &Board) -> Result<Server> {
     let settings = &k3s.settings;
     let addresses = |authority: &str| resolve(authority).unwrap_or_default().into_iter().map(|address| address.ip());
     let url = fixed_server(settings).and_then(|url| Url::parse(url.trim_end_matches('/')).ok());
@@ -124,15 +123,15 @@ fn authority(board: &Board, port: &str) -> String {
 }
 
 /// The directory of the embedded etcd, and the disk and settings of the store that succeeds it.
-pub fn propose(node: &Node) -> Result<(PathBuf, Proposal), Exit> {
+pub fn propose(node: &Node) -> Result<(PathBuf, Proposal)> {
     let step = plan::switch(&node.facts, None, false)?;
     let (Switch::Convert(Own::Etcd(dir)), None) = (&step, &node.journal) else {
-        return Err(Exit::error("k3s does not run on an embedded etcd: see `sudo bramble k3s status`"));
+        return Err(failure("k3s does not run on an embedded etcd").remedy("see `sudo bramble k3s status`"));
     };
     Ok((dir.clone(), Proposal::for_store(node, &step, Wishes { tls: Some(false), low_wear: Some(false) }, false)?))
 }
 
-fn check_switch(node: &Node, report: &mut Report) -> Result<(), Exit> {
+fn check_switch(node: &Node, report: &mut Report) -> Result<()> {
     let (_, proposal) = propose(node)?;
     report.details = proposal.details;
     report.risks.extend(proposal.risks);
@@ -140,7 +139,7 @@ fn check_switch(node: &Node, report: &mut Report) -> Result<(), Exit> {
     Ok(())
 }
 
-fn check_leave(node: &Node, report: &mut Report) -> Result<(), Exit> {
+fn check_leave(node: &Node, report: &mut Report) -> Result<()> {
     let Installation { settings, drop_in, .. } = &node.k3s;
     let has_other_endpoint =
         settings.get_without(ENDPOINT, &drop_in.origin()).is_some() && !drop_in.selects_by_variable(settings);
@@ -152,15 +151,15 @@ fn check_leave(node: &Node, report: &mut Report) -> Result<(), Exit> {
         Role::Server(_) if has_other_endpoint => Some(format!("k3s's own settings have {ENDPOINT} too: remove it")),
         Role::Server(_) => node.facts.obstacle.clone(),
     };
-    obstacle.map_or(Ok(()), |obstacle| Err(Exit::error(obstacle)))?;
+    obstacle.map_or(Ok(()), |obstacle| Err(failure(obstacle)))?;
     report.membership =
         Some(ask_datastore(node, &node.service.local_target().url, &node.service.tls, |member| member.name.clone())?);
     Ok(())
 }
 
 /// Asks this board's member, which needs no quorum. Also checks that a k3s server here could take its data to another store.
-fn ask_datastore(node: &Node, url: &str, tls: &Tls, name: fn(&Member) -> String) -> Result<Membership, Exit> {
-    let silent = |why: String| Exit::error(format!("the datastore does not respond ({why}): start it first"));
+fn ask_datastore(node: &Node, url: &str, tls: &Tls, name: fn(&Member) -> String) -> Result<Membership> {
+    let silent = |why: String| failure(format!("the datastore does not respond ({why})")).remedy("start it first");
     let mut client = probe::connect(url, tls).map_err(silent)?;
     let status = client.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe).map_err(silent)?;
     let listed =
@@ -178,9 +177,11 @@ fn ask_datastore(node: &Node, url: &str, tls: &Tls, name: fn(&Member) -> String)
     };
     let settings = &node.k3s.settings;
     if node.facts.is_installed() {
-        settings.program().map_err(Exit::error)?;
+        settings.program().map_err(failure)?;
         if !keys(BOOTSTRAP)?.iter().any(|row| node.facts.tokens.fit(str::from_utf8(&row.key).ok(), true) == Fit::Fits) {
-            return Err(Exit::error("k3s's token does not fit the cluster, as after a rotation: correct it, and restart k3s"));
+            return Err(
+                failure("k3s's token does not fit the cluster, as after a rotation").remedy("correct it, and restart k3s")
+            );
         }
         check_space(&settings.server_dir().join("db"), status.db_size_in_use.unsigned_abs())?;
     }
@@ -194,10 +195,10 @@ fn ask_datastore(node: &Node, url: &str, tls: &Tls, name: fn(&Member) -> String)
     })
 }
 
-fn check_space(dir: &Path, store_bytes: u64) -> Result<(), Exit> {
+fn check_space(dir: &Path, store_bytes: u64) -> Result<()> {
     let needed = COPIES * store_bytes + WAL_BYTES;
     match dir.ancestors().find_map(|dir| free_bytes(dir).ok()).filter(|free| *free < needed) {
-        Some(free) => Err(Exit::error(format!(
+        Some(free) => Err(failure(format!(
             "{} needs {} of free space, and has {}",
             dir.display(),
             format_bytes(needed),

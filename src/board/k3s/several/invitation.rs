@@ -10,7 +10,7 @@ use crate::board::k3s::model::state::State;
 use crate::board::k3s::model::token::{Fit, Token};
 use crate::board::machine::folder;
 use crate::board::machine::service::Service;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// The configuration file of an invited server.
 const SETTINGS_FILE: &str = "00-copied-settings.yaml";
@@ -25,12 +25,12 @@ pub struct Invitation {
 }
 
 /// Fails unless this board's k3s uses the store.
-pub fn issue() -> Result<Invitation, Exit> {
+pub fn issue() -> Result<Invitation> {
     let service = Service::inspect()?;
     let k3s = Installation::read()?;
     let facts = K3sFacts::ask(&k3s, &service);
     if !facts.is_installed() || State::of(&facts) != State::Switched || facts.fit() != Fit::Fits {
-        return Err(Exit::error("k3s does not run on Bramble"));
+        return Err(failure("k3s does not run on Bramble"));
     }
     let (record, settings) = K3sRecord::of(&k3s, &service).for_further_server(&k3s.settings);
     Ok(Invitation { token: folder::read(&k3s.token_path())?, settings, installer_line: record.installer_line() })
@@ -38,7 +38,7 @@ pub fn issue() -> Result<Invitation, Exit> {
 
 /// Puts the token and the settings where a new server reads them. Returns false, and changes nothing, on a board that has k3s or
 /// kubeadm.
-pub fn accept(Invitation { token, settings, .. }: Invitation) -> Result<bool, Exit> {
+pub fn accept(Invitation { token, settings, .. }: Invitation) -> Result<bool> {
     let k3s = Installation::read()?;
     let path = k3s.token_path();
     let tokens = k3s.tokens(&[]);
@@ -47,7 +47,7 @@ pub fn accept(Invitation { token, settings, .. }: Invitation) -> Result<bool, Ex
         _ if k3s.role != Role::Absent => return Ok(false),
         Some(own) if Some(&own.key) == key.as_ref() => {}
         Some(_) => {
-            return Err(Exit::error(format!("k3s's settings or {} have another cluster's token: remove it", path.display())));
+            return Err(failure(format!("k3s's settings or {} have another cluster's token", path.display())).remedy("remove it"));
         }
         None => Attachment::new(&path, 0o600, token.into())?.write_to(&path)?,
     }

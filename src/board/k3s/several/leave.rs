@@ -27,37 +27,37 @@ use crate::data_dir::DataDir;
 use crate::migrate::has_writes_after;
 use crate::pending_file::parent;
 use crate::server::offline::StoppedMember;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// Holds k3s down.
-pub fn pause(record: &mut Handover) -> Result<(), Exit> {
+pub fn pause(record: &mut Handover) -> Result<()> {
     record.enter(Stage::Started)?;
     handover::hold()?;
     record.enter(Stage::Paused)
 }
 
 /// Turns Bramble off, and records how far its member has come. `converted` is the revision with which the cluster began.
-pub fn drain(record: &mut Handover, converted: Option<i64>) -> Result<(), Exit> {
+pub fn drain(record: &mut Handover, converted: Option<i64>) -> Result<()> {
     let service = turn_off()?;
     record.log_end = None;
     match read_log_end(&service.config, converted) {
         Ok(end) => record.log_end = Some(end),
-        Err(exit) => println_escaped!("Warning: this board's store cannot be used: {}.", exit.text),
+        Err(error) => println_escaped!("Warning: this board's store cannot be used: {error}."),
     }
     record.enter(Stage::Drained)
 }
 
-fn read_log_end(config: &Config, converted: Option<i64>) -> Result<LogEnd, Exit> {
+fn read_log_end(config: &Config, converted: Option<i64>) -> Result<LogEnd> {
     let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
     let mut store = member.verify()?;
-    let hash = store.view.keyspace.hash_kv(0)?.map_err(|error| Exit::error(format!("cannot hash the store: {error:?}")))?.hash;
+    let hash = store.view.keyspace.hash_kv(0)?.map_err(|error| failure(format!("cannot hash the store: {error:?}")))?.hash;
     let is_unchanged = converted.map(|revision| has_writes_after(&mut store, revision)).transpose()? == Some(false);
     let last = store.view.applied;
     Ok(LogEnd { term: last.term.0, index: last.index.0, contents: Some((store.stats.current, hash)), is_unchanged })
 }
 
 /// After a reboot, Bramble would take etcd's ports.
-fn turn_off() -> Result<Service, Exit> {
+fn turn_off() -> Result<Service> {
     let service = Service::open_to_reconfigure("k3s")?;
     service.disable()?;
     service.stop()?;
@@ -65,7 +65,7 @@ fn turn_off() -> Result<Service, Exit> {
 }
 
 /// Gives up the return before k3s has started on etcd.
-pub fn resume(record: &mut Handover) -> Result<(), Exit> {
+pub fn resume(record: &mut Handover) -> Result<()> {
     record.enter(Stage::Paused)?;
     let service = Service::open("k3s")?;
     let k3s = Installation::read()?;
@@ -82,7 +82,7 @@ pub fn resume(record: &mut Handover) -> Result<(), Exit> {
 }
 
 /// Has k3s found a new etcd with the store's data and revisions, by its own restore.
-pub fn restore(record: &mut Handover, timeout: Duration) -> Result<(), Exit> {
+pub fn restore(record: &mut Handover, timeout: Duration) -> Result<()> {
     let service = turn_off()?;
     let k3s = Installation::read()?;
     let scratch = Scratch::create(&k3s.settings)?;
@@ -94,7 +94,7 @@ pub fn restore(record: &mut Handover, timeout: Duration) -> Result<(), Exit> {
     let k3s = Installation::read()?;
     reset_cluster(&k3s, &snapshot, timeout)?;
     if !matches!(k3s.datastore(&service), Datastore::Etcd(_)) {
-        return Err(Exit::error("k3s's restore has created no etcd"));
+        return Err(failure("k3s's restore has created no etcd"));
     }
     record.enter(Stage::Restored)
 }
@@ -102,24 +102,24 @@ pub fn restore(record: &mut Handover, timeout: Duration) -> Result<(), Exit> {
 /// Runs k3s with its unit's flags and variables. It refuses `server`, and with S3 on would take the path for an object.
 ///
 /// The flags may hold the token, which k3s hides from `ps`, but a wrapper such as `timeout` would not.
-fn reset_cluster(k3s: &Installation, snapshot: &Path, timeout: Duration) -> Result<(), Exit> {
+fn reset_cluster(k3s: &Installation, snapshot: &Path, timeout: Duration) -> Result<()> {
     let settings = &k3s.settings;
     // k3s refuses two forms of one flag.
     let is_overridden = |word: &str| matches!(word.trim_start_matches('-').split_once('='), Some(("s" | "l", _)));
-    let mut command = Command::new(settings.program().map_err(Exit::error)?);
+    let mut command = Command::new(settings.program().map_err(failure)?);
     command.args(settings.command[1..].iter().filter(|word| !is_overridden(word)));
     command.args(["--server=", "--log=", "--etcd-s3=false", "--cluster-reset"]);
     command.arg(format!("--cluster-reset-restore-path={}", snapshot.display()));
     command.args(missing_token(k3s).map(|file| format!("--token-file={}", file.display())));
     command.envs(settings.environment.iter().cloned());
     let (status, log) = run_logged(command, &snapshot.with_extension("log"), timeout)
-        .map_err(|error| Exit::error(format!("cannot run k3s: {error}")))?;
+        .map_err(|error| failure(format!("cannot run k3s: {error}")))?;
     // k3s exits with 0 after a signal too.
     if status.success() && log.contains("membership has been reset") {
         return Ok(());
     }
     let last_line = log.lines().last().unwrap_or_default();
-    Err(Exit::error(format!("`k3s server --cluster-reset` has not finished ({status}): {last_line}")))
+    Err(failure(format!("`k3s server --cluster-reset` has not finished ({status}): {last_line}")))
 }
 
 /// Runs `command` with its output in the file `log`, which it returns too. Kills it after `timeout`.
@@ -141,7 +141,7 @@ fn missing_token(k3s: &Installation) -> Option<PathBuf> {
 }
 
 /// Moves aside all that k3s would take for a datastore, or for a finished reset.
-fn clear_datastore(settings: &Settings) -> Result<(), Exit> {
+fn clear_datastore(settings: &Settings) -> Result<()> {
     let db = settings.server_dir().join("db");
     move_files_aside(
         &["etcd", "state.db", "state.db-wal", "state.db-shm", "reset-flag"].map(|name| db.join(name)),
@@ -151,7 +151,7 @@ fn clear_datastore(settings: &Settings) -> Result<(), Exit> {
 }
 
 /// Makes k3s select its old member of etcd.
-pub fn revert(record: &mut Handover) -> Result<(), Exit> {
+pub fn revert(record: &mut Handover) -> Result<()> {
     record.enter(Stage::Reverting)?;
     let service = turn_off()?;
     if let Some(kept) = record.etcd_member.as_ref().filter(|kept| DataDir::of_member(kept).wal.exists()) {
@@ -159,37 +159,34 @@ pub fn revert(record: &mut Handover) -> Result<(), Exit> {
     }
     let k3s = Installation::read()?;
     if !matches!(k3s.datastore(&service), Datastore::Etcd(_)) {
-        return Err(Exit::error("etcd's old data is missing: mount its disk"));
+        return Err(failure("etcd's old data is missing").remedy("mount its disk"));
     }
     k3s.drop_in.write(&k3s.drop_in.without_datastore())?;
     record.enter(Stage::Reverted)
 }
 
 /// Starts k3s on etcd, and waits until it is ready.
-pub fn release(record: &mut Handover, timeout: Duration) -> Result<(), Exit> {
+pub fn release(record: &mut Handover, timeout: Duration) -> Result<()> {
     record.enter(Stage::Releasing)?;
     handover::release()?;
     if matches!(Installation::read()?.role, Role::Server(_)) && !k3s::wait_until(timeout, &|| true) {
-        return Err(Exit::error(format!("k3s has not come up on etcd within {timeout:?}: see `sudo journalctl -u k3s`")));
+        return Err(failure(format!("k3s has not come up on etcd within {timeout:?}")).remedy("see `sudo journalctl -u k3s`"));
     }
     record.enter(Stage::Released)
 }
 
 /// Starts k3s without data, so that it joins the etcd of `server`. Without that setting, it would found a cluster of its own.
-pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<(), Exit> {
+pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()> {
     let _service = turn_off()?;
     let k3s = Installation::read()?;
     if matches!(k3s.role, Role::Server(_)) {
         // k3s's certificate has its addresses, but may lack the owner's name for the board.
-        let address = resolve(server)
-            .map_err(Exit::error)?
-            .into_iter()
-            .min()
-            .ok_or_else(|| Exit::error(format!("{server} has no address")))?;
+        let address =
+            resolve(server).map_err(failure)?.into_iter().min().ok_or_else(|| failure(format!("{server} has no address")))?;
         let token = missing_token(&k3s).map(|file| format!("token-file: {}\n", crate::json::to_string(&file.to_string_lossy())));
         folder::write(&join_file(&k3s.settings), &format!("server: \"https://{address}\"\n{}", token.unwrap_or_default()))?;
         if !Installation::read()?.settings.is_on("server") {
-            return Err(Exit::error("k3s has an empty `server` setting that overrides Bramble's file: remove it"));
+            return Err(failure("k3s has an empty `server` setting that overrides Bramble's file").remedy("remove it"));
         }
         clear_datastore(&k3s.settings)?;
     }
@@ -198,7 +195,7 @@ pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()
 }
 
 /// Moves Bramble's store aside, and removes the settings of its cluster.
-pub fn clean() -> Result<(), Exit> {
+pub fn clean() -> Result<()> {
     let service = turn_off()?;
     let settings = Installation::read()?.settings;
     drop(Scratch::of(&settings));

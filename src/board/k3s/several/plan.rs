@@ -11,6 +11,7 @@ use std::ops::RangeInclusive;
 use super::protocol::{Report, Step};
 use crate::board::k3s::model::handover::Stage;
 use crate::board::k3s::model::journal::Direction;
+use crate::terminal::{Result, failure};
 
 /// The number of servers that a switch takes.
 pub const SERVERS: RangeInclusive<usize> = 2..=5;
@@ -21,85 +22,86 @@ const IF_LOST: &str =
 /// A step, and the indexes of the boards that take it at the same time.
 pub type Round = (Step, Vec<usize>);
 
-/// Checks that the boards, which have these `names`, are exactly one cluster, and can go to `goal`. The error is a clause.
-pub fn check(names: &[&str], reports: &[Report], goal: Direction) -> Result<(), String> {
+/// Checks that the boards, which have these `names`, are exactly one cluster, and can go to `goal`.
+pub fn check(names: &[&str], reports: &[Report], goal: Direction) -> Result<()> {
     let boards = Boards(reports);
     let named = BTreeSet::from_iter(names.iter().copied());
     for (name, Report { record, .. }) in names.iter().zip(reports) {
         let recorded = BTreeSet::from_iter(record.boards.iter().filter_map(|board| board.split('=').next()));
         if record.stage != Stage::Etcd && recorded != named {
-            return Err(format!("{name} belongs to these boards, so name them all: {}. {IF_LOST}", record.boards.join(" ")));
+            return Err(
+                failure(format!("{name} belongs to these boards, so name them all: {}", record.boards.join(" "))).remedy(IF_LOST)
+            );
         }
     }
     let is_on_etcd = |stage| matches!(stage, Stage::Etcd | Stage::Prepared) || stage >= Stage::Reverting;
     if let Some(&at) = boards.at(&[Stage::Etcd]).first().filter(|_| !reports.iter().all(|report| is_on_etcd(report.record.stage)))
     {
-        return Err(format!("{} has no record of the other boards' switch. {IF_LOST}", names[at]));
+        return Err(failure(format!("{} has no record of the other boards' switch", names[at])).remedy(IF_LOST));
     }
     if boards.any(&[Stage::Bramble])
         && reports.iter().any(|report| !(Stage::Installed..=Stage::Paused).contains(&report.record.stage))
     {
-        return Err("some of these boards run a Bramble cluster that the others are not part of".into());
+        return Err(failure("some of these boards run a Bramble cluster that the others are not part of"));
     }
     if is_returning(reports) && boards.any(&[Stage::Started, Stage::Serving, Stage::Paused]) {
-        return Err(
-            "k3s was started by hand, so both etcd and Bramble may have new writes. To keep etcd's, run `sudo bramble k3s \
-                    step pause` and then `drain` on the boards that run Bramble"
-                .into(),
-        );
+        return Err(failure("k3s was started by hand, so both etcd and Bramble may have new writes")
+            .remedy("To keep etcd's, run `sudo bramble k3s step pause` and then `drain` on the boards that run Bramble"));
     }
     let start = if goal == Direction::Switch { Stage::Etcd } else { Stage::Bramble };
     if let Some((at, obstacle)) = boards.at(&[start]).into_iter().find_map(|at| Some((at, reports[at].obstacle.as_ref()?))) {
-        return if is_returning(reports) { Ok(()) } else { Err(format!("on {}, {obstacle}", names[at])) };
+        return if is_returning(reports) { Ok(()) } else { Err(obstacle.clone().within(&format!("on {},", names[at]))) };
     }
     check_servers(names, reports, goal)?;
     if boards.all(&[start]) { check_members(names, reports) } else { Ok(()) }
 }
 
 /// Boards without a record must use the datastore of their stage, and must be able to join each other before they leave Bramble.
-fn check_servers(names: &[&str], reports: &[Report], goal: Direction) -> Result<(), String> {
+fn check_servers(names: &[&str], reports: &[Report], goal: Direction) -> Result<()> {
     let servers = Vec::from_iter(names.iter().zip(reports).filter_map(|(name, report)| Some((name, report.server.as_ref()?))));
     let end = if goal == Direction::Switch { Stage::Bramble } else { Stage::Etcd };
     let is_leaving = goal == Direction::Leave && Boards(reports).all(&[Stage::Bramble]);
     for (name, server) in &servers {
         if Boards(reports).all(&[end]) && server.has_reached != Some(goal) {
-            return Err(format!(
-                "k3s on {name} has a datastore that this command does not move: see `sudo bramble k3s status` there"
-            ));
+            return Err(failure(format!("k3s on {name} has a datastore that this command does not move"))
+                .remedy("see `sudo bramble k3s status` there"));
         }
         let (first_name, first) = servers[0];
         if let Some((setting, _)) = server.critical.iter().find(|own| is_leaving && !first.critical.contains(own)) {
-            return Err(format!(
-                "k3s's setting {setting} differs between {first_name} and {name}, which etcd's servers refuse: align it"
-            ));
+            return Err(failure(format!(
+                "k3s's setting {setting} differs between {first_name} and {name}, which etcd's servers refuse"
+            ))
+            .remedy("align it"));
         }
     }
     Ok(())
 }
 
 /// Each member of the cluster must be one of the boards.
-fn check_members(names: &[&str], reports: &[Report]) -> Result<(), String> {
+fn check_members(names: &[&str], reports: &[Report]) -> Result<()> {
     let servers = reports.iter().filter(|report| report.server.is_some()).count();
     let views = Vec::from_iter(names.iter().zip(reports).filter_map(|(name, report)| Some((name, report.membership.as_ref()?))));
     for (name, view) in &views {
         for (other_name, other) in views.iter().filter(|(other, _)| other != name) {
             if other.cluster_id != view.cluster_id || other.own_id == view.own_id {
-                return Err(format!("{name} and {other_name} are not two members of one cluster"));
+                return Err(failure(format!("{name} and {other_name} are not two members of one cluster")));
             }
             if view.keys.zip(other.keys).is_some_and(|(own, other)| own != other) {
-                return Err(format!(
-                    "k3s has other CAs or keys on {name} than on {other_name}: finish their rotation, and restart k3s"
-                ));
+                return Err(failure(format!("k3s has other CAs or keys on {name} than on {other_name}"))
+                    .remedy("finish their rotation, and restart k3s"));
             }
         }
         if let Some((_, missing)) = view.members.iter().find(|(id, _)| views.iter().all(|(_, view)| view.own_id != *id)) {
-            return Err(format!("{missing} is a member too: name it, or remove it from the cluster"));
+            return Err(failure(format!("{missing} is a member too")).remedy("name it, or remove it from the cluster"));
         }
         if view.api_servers > servers {
-            return Err(format!("{} API servers use the datastore, but these boards run only {servers}", view.api_servers));
+            return Err(failure(format!(
+                "{} API servers use the datastore, but these boards run only {servers}",
+                view.api_servers
+            )));
         }
     }
-    if servers == 0 { Err("none of these boards runs a k3s server".into()) } else { Ok(()) }
+    if servers == 0 { Err(failure("none of these boards runs a k3s server")) } else { Ok(()) }
 }
 
 /// Whether a return to etcd has come too far to be turned around.

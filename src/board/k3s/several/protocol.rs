@@ -6,6 +6,7 @@ use super::invitation::Invitation;
 use crate::board::cluster::pki::roster::Board;
 use crate::board::k3s::model::handover::{Handover, Stage};
 use crate::board::k3s::model::journal::Direction;
+use crate::terminal::CommandError;
 
 /// The board's first line. Both ends must be of the same release.
 pub const GREETING: &str = concat!("bramble-ready ", env!("CARGO_PKG_VERSION"));
@@ -85,7 +86,7 @@ impl Step {
     }
 }
 
-/// A message to a board. The response is a `Result` with a message as its error.
+/// A message to a board. The response is a `Result` with a [`CommandError`].
 #[derive(Serialize, Deserialize)]
 pub enum AgentRequest {
     /// Returns a [`Report`], and changes nothing. `this` is the board's place among `boards`.
@@ -114,7 +115,7 @@ pub struct Report {
     /// Present at [`Stage::Etcd`] and [`Stage::Bramble`], if the datastore responds.
     pub membership: Option<Membership>,
     /// Why the board cannot leave that stage.
-    pub obstacle: Option<String>,
+    pub obstacle: Option<CommandError>,
     /// Sentences for the plan.
     pub details: Vec<String>,
     pub risks: Vec<String>,

@@ -9,21 +9,11 @@ use super::protocol::{AgentRequest, GREETING, RESPONSE};
 use crate::board::cluster::member::install::check_is_this_board;
 use crate::board::cluster::pki::roster::Board;
 use crate::board::remote::ssh::Ssh;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// sudo's prompt, which ends a line.
 const PASSWORD_PROMPT: &str = "bramble-password";
 const MAX_LINE_BYTES: u64 = 1 << 20;
-/// The most lines that are kept for the report of a failure.
-const MAX_KEPT_LINES: usize = 20;
-
-/// Why a request has no result.
-pub enum Failure {
-    /// The board has reported this error.
-    Refused(String),
-    /// The connection has ended, and the board's state is unknown.
-    Lost,
-}
 
 /// A connection. Dropping it ends the board's process, once that has finished its step.
 pub struct Session {
@@ -34,7 +24,7 @@ pub struct Session {
 
 impl Session {
     /// Connects to `board`, without ssh if it is this machine.
-    pub fn open(ssh: &Ssh, board: &Board) -> Result<Session, Exit> {
+    pub fn open(ssh: &Ssh, board: &Board) -> Result<Session> {
         let serve = "bramble k3s step serve";
         let script =
             format!(r#"exec 2>&1; [ $(id -u) = 0 ] && exec {serve}; exec sudo -S -p "$(printf "{PASSWORD_PROMPT}\n ")" {serve}"#);
@@ -44,10 +34,10 @@ impl Session {
             command.args(["-c", &script]);
         }
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = spawned.map_err(|error| Exit::error(format!("cannot run ssh: {error}")))?;
+        let mut child = spawned.map_err(|error| failure(format!("cannot run ssh: {error}")))?;
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
         let mut session = Session { name: board.name.clone(), child, output };
-        session.log_in().map_err(|why| Exit::error(format!("cannot use {}: {why}", board.name)))?;
+        session.log_in().map_err(|why| failure(format!("cannot use {}: {why}", board.name)))?;
         Ok(session)
     }
 
@@ -79,40 +69,23 @@ impl Session {
         self.write_line(&crate::json::to_string(request));
     }
 
-    /// Waits for the response, and prints the board's messages. If it `is_quiet`, it prints only warnings, unless the request fails.
-    pub fn receive<T: DeserializeOwned>(&mut self, is_quiet: bool) -> Result<T, Failure> {
-        let mut kept = Vec::new();
-        let response = loop {
-            let line = self.read_line().ok_or(Failure::Lost)?;
-            match line.strip_prefix(RESPONSE) {
-                Some(json) => break serde_json::from_str::<Result<T, String>>(json).map_err(|_| Failure::Lost)?,
+    /// Waits for the response, and prints the board's messages meanwhile.
+    pub fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
+        while let Some(line) = self.read_line() {
+            match line.strip_prefix(RESPONSE).map(serde_json::from_str::<Result<T>>) {
+                Some(Ok(response)) => return response.map_err(|error| error.within(&format!("on {},", self.name))),
+                Some(Err(_)) => break,
                 None if line.is_empty() => {}
-                None if is_quiet && !line.starts_with("Warning") => {
-                    if kept.len() < MAX_KEPT_LINES {
-                        kept.push(line);
-                    }
-                }
                 None => println_escaped!("  {}: {line}", self.name),
             }
-        };
-        for line in kept.iter().filter(|_| response.is_err()) {
-            println_escaped!("  {}: {line}", self.name);
         }
-        response.map_err(Failure::Refused)
+        Err(failure(format!("the connection to {} is lost", self.name)))
     }
 
     /// Sends a request, and waits for its result.
-    pub fn call<T: DeserializeOwned>(&mut self, request: &AgentRequest) -> Result<T, Exit> {
+    pub fn call<T: DeserializeOwned>(&mut self, request: &AgentRequest) -> Result<T> {
         self.send(request);
-        self.receive(false).map_err(|failure| Exit::error(self.describe(&failure)))
-    }
-
-    /// A clause about a failure on this board.
-    pub fn describe(&self, failure: &Failure) -> String {
-        match failure {
-            Failure::Refused(why) => format!("on {}, {why}", self.name),
-            Failure::Lost => format!("the connection to {} is lost", self.name),
-        }
+        self.receive()
     }
 
     fn write_line(&mut self, line: &str) {

@@ -27,10 +27,10 @@ use crate::data_dir::DataDir;
 use crate::migrate::{self, EtcdMember, History, Options, Outcome};
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::terminal::progress::with_steps;
-use crate::terminal::{Exit, choose, confirm};
+use crate::terminal::{Result, choose, confirm, failure};
 
 /// Runs the command.
-pub fn run(node: &mut Node, request: &SwitchArgs) -> Result<(), Exit> {
+pub fn run(node: &mut Node, request: &SwitchArgs) -> Result<()> {
     let asks = request.consent.can_ask();
     let step = match plan::switch(&node.facts, request.choice, asks)? {
         Switch::Ask => plan::switch(&node.facts, Some(ask(node)?), asks)?,
@@ -60,7 +60,7 @@ pub fn run(node: &mut Node, request: &SwitchArgs) -> Result<(), Exit> {
     Ok(())
 }
 
-fn ask(node: &Node) -> Result<Choice, Exit> {
+fn ask(node: &Node) -> Result<Choice> {
     let Summary { keys, revision, .. } = node.store.clone().unwrap_or_default();
     println_lossy!(
         "Bramble's store holds a cluster that k3s does not use: {keys} keys at revision {revision}. No data is deleted."
@@ -75,7 +75,7 @@ fn ask(node: &Node) -> Result<Choice, Exit> {
 
 /// A script's plain rerun restarts a working k3s only to turn its elections on. `is_wanted` says that the owner is there, or has
 /// named a setting.
-fn has_work(node: &Node, proposal: &Proposal, is_wanted: bool) -> Result<bool, Exit> {
+fn has_work(node: &Node, proposal: &Proposal, is_wanted: bool) -> Result<bool> {
     let facts = &node.facts;
     let is_unsafe = facts.stops_elections && !facts.is_sole_server();
     let is_broken = node.journal.is_some() || !facts.is_serving || !node.service.tuning.has_its_keys();
@@ -83,7 +83,7 @@ fn has_work(node: &Node, proposal: &Proposal, is_wanted: bool) -> Result<bool, E
     Ok(proposal.step != Switch::Adjust || is_unsafe || is_broken || is_wanted && is_outdated)
 }
 
-fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<(), Exit> {
+fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<()> {
     let mut journal = node.journal.clone().unwrap_or(Journal::new(Direction::Switch, node.facts.is_serving));
     journal.command = Direction::Switch;
     if !matches!(proposal.step, Switch::Adjust | Switch::Convert(_)) {
@@ -99,23 +99,20 @@ fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<
     let record = record.filter(|_| node.facts.store.bootstrap_key.is_some());
     journal.save()?;
     let started = match prepare(node, proposal, &mut journal).and_then(|()| commit(node, proposal, &journal)) {
-        Err(failure) if !has_worked => return Err(release::recover(node, journal, failure)),
+        Err(error) if !has_worked => return Err(release::recover(node, journal, error)),
         changed => changed.and_then(|()| start(node, record.as_ref(), timeout)),
     };
-    let Err(Exit { text, .. }) = started else { return finish(node, journal) };
+    let Err(error) = started else { return finish(node, journal) };
     let outcome = if has_worked {
         rollback::restore_settings(node, journal, &previous)
     } else {
         rollback::roll_back(node, journal, timeout)
     };
-    Err(Exit::error(format!(
-        "{text}. {}",
-        outcome.unwrap_or_else(|Exit { text, .. }| format!("The rollback has failed: {text}"))
-    )))
+    Err(error.outcome(outcome.unwrap_or_else(|second| format!("The rollback has failed: {second}"))))
 }
 
 /// Stops k3s, and gives the service its settings and its store.
-fn prepare(node: &mut Node, proposal: &Proposal, journal: &mut Journal) -> Result<(), Exit> {
+fn prepare(node: &mut Node, proposal: &Proposal, journal: &mut Journal) -> Result<()> {
     release::stop_k3s(node)?;
     node.check_k3s_is_unchanged()?;
     if !proposal.changes_service(node) {
@@ -134,7 +131,7 @@ fn prepare(node: &mut Node, proposal: &Proposal, journal: &mut Journal) -> Resul
 }
 
 /// Moves the stopped service's store aside.
-fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<(), Exit> {
+fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<()> {
     let config = &node.service.config;
     node.service.link_data_dir()?;
     // Clients could write until the stop.
@@ -164,7 +161,7 @@ fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<(), Exit
 }
 
 /// Gives the stopped service a verified conversion of `own`, and records that in `journal`.
-fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -> Result<(), Exit> {
+fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -> Result<()> {
     let config = node.service.restore_config();
     let (from, cluster_id, etcd_member) = match own {
         Own::Sqlite(path) => (path, new_cluster(&config)?.0.cluster_id, None),
@@ -180,7 +177,7 @@ fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -
     let options = Options { from: from.clone(), ..Options::default() };
     let report = with_steps(|progress| migrate::migrate_with(&options, &Identities::default(), history, &config, progress))?;
     let Outcome::Migrated { revision, keys, .. } = report.outcome else {
-        return Err(Exit::error("another command has filled the store meanwhile"));
+        return Err(failure("another command has filled the store meanwhile"));
     };
     println_lossy!("Converted {keys} keys at revision {revision}, and compared them with the original.");
     journal.source = Some(Source { revision, etcd_member });
@@ -188,7 +185,7 @@ fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -
 }
 
 /// Makes the stopped k3s select Bramble.
-fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<(), Exit> {
+fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<()> {
     node.check_k3s_is_unchanged()?;
     // Once k3s has selected Bramble, a reboot must start it. Until then, an embedded etcd needs its ports.
     if !matches!(node.facts.datastore, Datastore::Etcd(_)) {
@@ -208,7 +205,7 @@ fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<(), Exi
 }
 
 /// Starts both services, and waits until k3s writes. `record` describes the k3s that the store's cluster had.
-fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(), Exit> {
+fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<()> {
     let service = &node.service;
     service.enable()?;
     let revision = service.start_and_ask(&|| service.local_status())?.header.unwrap_or_default().revision;
@@ -232,7 +229,9 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
     let newer = RangeRequest { min_mod_revision: revision + 1, keys_only: true, ..RangeRequest::default() };
     match k3s::wait_until(timeout, &|| facts::list(service, "/", newer.clone()).is_ok_and(|found| !found.kvs.is_empty())) {
         true => Ok(()),
-        false => Err(Exit::error(format!("k3s has not come up on Bramble within {timeout:?}: see `sudo journalctl -u k3s`"))),
+        false => {
+            Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).remedy("see `sudo journalctl -u k3s`"))
+        }
     }
 }
 
@@ -243,7 +242,7 @@ fn needs_tombstone(node: &Node) -> bool {
 }
 
 /// Takes k3s's old database out of use, and takes a backup.
-fn finish(node: &Node, journal: Journal) -> Result<(), Exit> {
+fn finish(node: &Node, journal: Journal) -> Result<()> {
     if needs_tombstone(node) {
         sqlite::retire(&node.k3s.sqlite_path())?;
     }
@@ -264,11 +263,11 @@ fn finish(node: &Node, journal: Journal) -> Result<(), Exit> {
 }
 
 /// Takes the first backup, and says so if it is on the card.
-pub fn back_up() -> Result<(), Exit> {
+pub fn back_up() -> Result<()> {
     let service = Service::inspect()?;
     let destination = installed_destination(&service);
     let backed_up = destination.iter().try_for_each(|_| back_up_now(&service));
-    backed_up.map_err(|Exit { text, .. }| Exit::error(format!("{text}. Remove the cause, and run `sudo bramble backup`")))?;
+    backed_up.map_err(|error| error.remedy("Remove the cause, and run `sudo bramble backup`"))?;
     if destination
         .is_none_or(|destination| matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR)))
     {

@@ -6,13 +6,13 @@ use crate::board::backup::{has_default_backups, take_over};
 use crate::board::k3s::model::config::Settings;
 use crate::board::k3s::model::snapshots::Snapshots;
 use crate::board::machine::service::Service;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// Nothing handles it without the embedded etcd, so `kubectl delete node` would hang.
 const FINALIZER: &str = "wrangler.cattle.io/managed-etcd-controller";
 
 /// Runs once k3s is up on Bramble. It only warns of what it cannot take over.
-pub fn assume(settings: &Settings) -> Result<(), Exit> {
+pub fn assume(settings: &Settings) -> Result<()> {
     if let Err(why) = remove_finalizers(settings) {
         println_escaped!(
             "Warning: cannot remove etcd's finalizers: {why}. See \"After an embedded etcd\" in the manual's migration.md."

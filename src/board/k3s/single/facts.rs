@@ -16,7 +16,7 @@ use crate::data_dir::DataDir;
 use crate::migrate::EtcdMember;
 use crate::pb::etcdserverpb::Member;
 use crate::server::offline::check_stopped;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// The address at which the embedded etcd serves its own k3s.
 pub const EMBEDDED_ETCD_URL: &str = "https://127.0.0.1:2379";
@@ -33,7 +33,7 @@ pub struct Node {
 
 impl Node {
     /// Reads the settings of both services, and the store.
-    pub fn inspect() -> Result<Node, Exit> {
+    pub fn inspect() -> Result<Node> {
         let service = Service::open("k3s")?;
         service.check_uses_variables()?;
         service.check_disk_is_mounted()?;
@@ -45,25 +45,25 @@ impl Node {
     }
 
     /// The datastore that k3s would select now.
-    pub fn datastore_now(&self) -> Result<Datastore, Exit> {
+    pub fn datastore_now(&self) -> Result<Datastore> {
         Ok(Installation::read()?.datastore(&self.service))
     }
 
     /// Fails unless k3s is stopped, and still has the datastore that the plan is based on.
-    pub fn check_k3s_is_unchanged(&self) -> Result<(), Exit> {
+    pub fn check_k3s_is_unchanged(&self) -> Result<()> {
         let k3s = Installation::read()?;
         let is_same = match (k3s.datastore(&self.service), &self.facts.datastore) {
             (Datastore::None, Datastore::Missing) => true,
             (now, planned) => now == *planned,
         };
         if k3s.unit.is_some_and(|unit| !unit.is_stopped()) || !is_same {
-            return Err(Exit::error("k3s has been started or changed meanwhile. Run this command again"));
+            return Err(failure("k3s has been started or changed meanwhile").remedy("Run this command again"));
         }
         Ok(())
     }
 
     /// The texts of the drop-ins that select the service, with its present settings.
-    pub fn texts_for_bramble(&self) -> Result<Texts, Exit> {
+    pub fn texts_for_bramble(&self) -> Result<Texts> {
         let Installation { drop_in, settings, .. } = &self.k3s;
         match drop_in.with_service(&self.service, settings, self.facts.is_sole_server())? {
             Some(texts) => Ok(texts),
@@ -73,7 +73,7 @@ impl Node {
     }
 
     /// The members of the embedded etcd in `dir`, whether it runs or not.
-    pub fn etcd_members(&self, dir: &Path) -> Result<Vec<Member>, Exit> {
+    pub fn etcd_members(&self, dir: &Path) -> Result<Vec<Member>> {
         if check_stopped(dir).is_ok() {
             return Ok(EtcdMember::open(&DataDir::at(dir).member, None, &self.service.config)?.members());
         }

@@ -13,10 +13,10 @@ use crate::board::machine::service::{Restart, k3s};
 use crate::go::format_bytes;
 use crate::host::free_bytes;
 use crate::pending_file::parent;
-use crate::terminal::{Consent, Exit};
+use crate::terminal::{Consent, Result, failure};
 
 /// Runs the command.
-pub fn run(node: &Node, consent: Consent, timeout: Duration) -> Result<(), Exit> {
+pub fn run(node: &Node, consent: Consent, timeout: Duration) -> Result<()> {
     match plan::leave(&node.facts)? {
         Leave::Nothing => {
             println_lossy!("k3s already uses SQLite.");
@@ -37,7 +37,7 @@ pub fn run(node: &Node, consent: Consent, timeout: Duration) -> Result<(), Exit>
     }
 }
 
-fn detach(node: &Node, consent: Consent) -> Result<(), Exit> {
+fn detach(node: &Node, consent: Consent) -> Result<()> {
     let drop_in = &node.k3s.drop_in;
     println_escaped!("No k3s server runs on this board. Plan: remove Bramble's settings from {}.", drop_in.path.display());
     if !consent.is_given_to(&[])? {
@@ -57,10 +57,10 @@ fn detach(node: &Node, consent: Consent) -> Result<(), Exit> {
     node.journal.clone().map_or(Ok(()), Journal::remove)
 }
 
-fn export(node: &Node, consent: Consent, timeout: Duration) -> Result<(), Exit> {
+fn export(node: &Node, consent: Consent, timeout: Duration) -> Result<()> {
     let database = node.k3s.sqlite_path();
     if !sqlite::is_installed() {
-        return Err(Exit::error(format!("the sqlite3 program is missing: {}. Nothing was changed", sqlite::INSTALL)));
+        return Err(failure(format!("the sqlite3 program is missing: {}", sqlite::INSTALL)).unchanged());
     }
     println_escaped!(
         "Plan: write Bramble's data to {}, start k3s on it, and turn bramble.service off. No data is deleted.",
@@ -78,15 +78,15 @@ fn export(node: &Node, consent: Consent, timeout: Duration) -> Result<(), Exit> 
         journal.save()?;
         node.check_k3s_is_unchanged()?;
         if !node.service.is_stopped()? {
-            return Err(Exit::error("bramble.service has been started meanwhile. Run this command again"));
+            return Err(failure("bramble.service has been started meanwhile").remedy("Run this command again"));
         }
         release::select_sqlite(node)
     };
-    if let Err(failure) = commit() {
-        let failure = release::recover(node, journal.clone(), failure);
+    if let Err(error) = commit() {
+        let error = release::recover(node, journal.clone(), error);
         // Without this record, a later loss of k3s's setting cannot make the store look like a copy.
         _ = journal.remove();
-        return Err(failure);
+        return Err(error);
     }
     let exported = sqlite::revision(&database);
     release::finish(node, journal)?;
@@ -105,13 +105,10 @@ fn risks(node: &Node) -> Vec<String> {
     risks
 }
 
-fn await_k3s(node: &Node, timeout: Duration, has_written: &dyn Fn() -> bool) -> Result<(), Exit> {
+fn await_k3s(node: &Node, timeout: Duration, has_written: &dyn Fn() -> bool) -> Result<()> {
     if node.facts.is_installed() && !k3s::wait_until(timeout, has_written) {
-        return Err(Exit::error(format!(
-            "k3s has its own datastore, but has not come up within {timeout:?}: see `sudo journalctl -u k3s`. To return to \
-             Bramble, run `{}`",
-            Direction::Switch.line()
-        )));
+        return Err(failure(format!("k3s has its own datastore, but has not come up within {timeout:?}"))
+            .remedy(format!("see `sudo journalctl -u k3s`. To return to Bramble, run `{}`", Direction::Switch.line())));
     }
     println_lossy!("k3s uses its own datastore, of which Bramble takes no backups.");
     Ok(())

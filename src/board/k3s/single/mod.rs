@@ -31,7 +31,7 @@ pub mod sqlite;
 use std::time::Duration;
 
 use super::model::handover::Handover;
-use crate::terminal::{Consent, Exit};
+use crate::terminal::{Consent, Result, failure};
 use facts::Node;
 
 pub use crate::board::k3s::model::journal::Direction;
@@ -50,12 +50,10 @@ pub struct SwitchArgs {
 
 impl SwitchArgs {
     /// Runs the command.
-    pub fn run(&self) -> Result<(), Exit> {
+    pub fn run(&self) -> Result<()> {
         if let Some(record) = Handover::read()? {
-            return Err(Exit::error(format!(
-                "a change of several servers has not finished. Continue it with: {}",
-                record.command_line()
-            )));
+            return Err(failure("a change of several servers has not finished")
+                .remedy(format!("Continue it with: {}", record.command_line())));
         }
         let mut node = Node::inspect()?;
         let outcome = match self.command {

@@ -12,7 +12,7 @@ use crate::escape::shell_argument;
 use crate::go::format_bytes;
 use crate::migrate::History;
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, Result, failure};
 
 /// The largest SQLite database whose history is kept, in bytes. A larger one means that kine's compaction has stalled.
 const MAX_HISTORY_BYTES: u64 = 256 << 20;
@@ -87,26 +87,24 @@ pub enum Leave {
 }
 
 /// A refusal that names `section` of the manual's migration page.
-pub fn refusal(cause: &str, section: &str) -> Exit {
-    Exit::error(format!("{cause}. Nothing was changed. See \"{section}\" in /usr/share/doc/bramble/docs/migration.md"))
+pub fn refusal(cause: &str, section: &str) -> CommandError {
+    failure(cause).unchanged().remedy(format!("See \"{section}\" in /usr/share/doc/bramble/docs/migration.md"))
 }
 
 /// A refusal whose remedy is in the manual's table of refusals.
-pub fn refused(cause: &str) -> Exit {
+pub fn refused(cause: &str) -> CommandError {
     refusal(cause, REFUSALS)
 }
 
 /// Refuses an embedded etcd with several members, and names the command that switches them all.
-pub fn check_single_etcd(members: &[Member]) -> Result<(), Exit> {
+pub fn check_single_etcd(members: &[Member]) -> Result<()> {
     if members.len() == 1 {
         return Ok(());
     }
     let mut boards = Vec::from_iter(members.iter().map(board_of));
     boards.sort();
-    Err(Exit::error(format!(
-        "k3s's embedded etcd has {} members, and nothing was changed. For k3s with several servers, install Bramble on each, and run \
-         here or on a laptop: {}",
-        members.len(),
+    Err(failure(format!("k3s's embedded etcd has {} members", members.len())).unchanged().remedy(format!(
+        "For k3s with several servers, install Bramble on each, and run here or on a laptop: {}",
         Direction::Switch.line_for(&boards)
     )))
 }
@@ -119,7 +117,7 @@ pub fn board_of(member: &Member) -> String {
 }
 
 /// Decides the work of `switch`. A `choice` has no effect where there is nothing to choose, so a command can be repeated.
-pub fn switch(facts: &K3sFacts, choice: Option<Choice>, can_ask: bool) -> Result<Switch, Exit> {
+pub fn switch(facts: &K3sFacts, choice: Option<Choice>, can_ask: bool) -> Result<Switch> {
     let state = State::of(facts);
     let own = Own::of(&facts.datastore);
     check_is_supported(facts, state)?;
@@ -159,7 +157,7 @@ pub fn switch(facts: &K3sFacts, choice: Option<Choice>, can_ask: bool) -> Result
     check_step(facts, &step).map(|()| step)
 }
 
-fn check_is_supported(facts: &K3sFacts, state: State) -> Result<(), Exit> {
+fn check_is_supported(facts: &K3sFacts, state: State) -> Result<()> {
     let is_known = facts.is_serving || facts.is_tuned || facts.unfinished.is_some();
     Err(match (&facts.role, &facts.datastore, &facts.obstacle) {
         (Role::Agent, ..) => refused("this board runs an agent, which has no datastore. Run the command on the server"),
@@ -176,7 +174,7 @@ fn check_is_supported(facts: &K3sFacts, state: State) -> Result<(), Exit> {
     })
 }
 
-fn check_step(facts: &K3sFacts, step: &Switch) -> Result<(), Exit> {
+fn check_step(facts: &K3sFacts, step: &Switch) -> Result<()> {
     match step {
         _ if step.source().is_some() && !facts.is_installed() => {
             Err(refused("k3s has data on this board, but there is no k3s.service"))
@@ -188,7 +186,7 @@ fn check_step(facts: &K3sFacts, step: &Switch) -> Result<(), Exit> {
     }
 }
 
-fn check_can_discard(facts: &K3sFacts) -> Result<(), Exit> {
+fn check_can_discard(facts: &K3sFacts) -> Result<()> {
     if facts.store.kind == StoreKind::Shared {
         Err(refused("this board is a member of a Bramble cluster, whose data one board cannot give up"))
     } else if facts.runs_on_store() || !facts.is_local && facts.store.api_servers > 0 {
@@ -199,7 +197,7 @@ fn check_can_discard(facts: &K3sFacts) -> Result<(), Exit> {
 }
 
 /// Fails unless a conversion may take the place of `store`.
-pub fn check_replaceable(store: StoreKind) -> Result<(), Exit> {
+pub fn check_replaceable(store: StoreKind) -> Result<()> {
     match store {
         StoreKind::Empty | StoreKind::Copy => Ok(()),
         StoreKind::Data => Err(refused("both k3s and Bramble's store hold data")),
@@ -209,7 +207,7 @@ pub fn check_replaceable(store: StoreKind) -> Result<(), Exit> {
 }
 
 /// Decides the work of `leave`.
-pub fn leave(facts: &K3sFacts) -> Result<Leave, Exit> {
+pub fn leave(facts: &K3sFacts) -> Result<Leave> {
     match &facts.datastore {
         _ if facts.role == Role::Agent && facts.has_server_settings => return Ok(Leave::Detach),
         Datastore::Bramble if facts.role != Role::Agent => {}
@@ -219,7 +217,7 @@ pub fn leave(facts: &K3sFacts) -> Result<Leave, Exit> {
         Datastore::Sqlite(_) => return Ok(Leave::Nothing),
         Datastore::Missing => return Err(refused(&format!("k3s is not connected to its data: run `{SWITCH}` first"))),
         Datastore::Bramble | Datastore::Etcd(_) | Datastore::None | Datastore::External(_) => {
-            return Err(Exit::error("k3s on this board does not use Bramble. Nothing was changed"));
+            return Err(failure("k3s on this board does not use Bramble").unchanged());
         }
     }
     match (&facts.role, &facts.obstacle) {
@@ -322,7 +320,7 @@ mod tests {
                         choice == Some(Choice::Fresh) && facts.store.kind != StoreKind::Shared && !facts.runs_on_store()
                     }
                     Ok(Switch::Ask) => can_ask,
-                    Err(Exit { text, .. }) => !can_convert && text.contains("migration.md"),
+                    Err(error) => !can_convert && error.to_string().contains("migration.md"),
                 };
                 assert!(is_right, "{choice:?}, {facts:?}");
             }

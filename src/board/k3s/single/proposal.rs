@@ -26,7 +26,7 @@ use crate::go::format_bytes;
 use crate::host::volatility;
 use crate::migrate::{self, History};
 use crate::pending_file::parent;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// A switch that has been checked, but not started.
 pub struct Proposal {
@@ -46,7 +46,7 @@ pub struct Proposal {
 
 impl Proposal {
     /// `asks` says that the owner will see the plan, and can decline it.
-    pub fn make(node: &Node, step: Switch, wishes: Wishes, asks: bool) -> Result<Proposal, Exit> {
+    pub fn make(node: &Node, step: Switch, wishes: Wishes, asks: bool) -> Result<Proposal> {
         node.texts_for_bramble()?;
         if let Some(Own::Etcd(dir)) = step.source() {
             plan::check_single_etcd(&node.etcd_members(dir)?)?;
@@ -66,7 +66,7 @@ impl Proposal {
     }
 
     /// The part that concerns only the store: its disk, its settings and its size. A switch of several servers needs no more.
-    pub fn for_store(node: &Node, step: &Switch, wishes: Wishes, asks: bool) -> Result<Proposal, Exit> {
+    pub fn for_store(node: &Node, step: &Switch, wishes: Wishes, asks: bool) -> Result<Proposal> {
         if node.service.config.dirs().staging().exists() && node.journal.is_none() && !matches!(step, Switch::Fresh(_)) {
             return Err(refused("bramble.service awaits the end of a restore or a move"));
         }
@@ -128,7 +128,7 @@ impl Proposal {
     }
 
     /// Keeps the data on k3s's disk, unless the owner has chosen one for the store.
-    fn choose_disk(&mut self, node: &Node, asks: bool) -> Result<(), Exit> {
+    fn choose_disk(&mut self, node: &Node, asks: bool) -> Result<()> {
         let config = &node.service.config;
         let data = existing_part(&self.step.source().map_or(node.k3s.sqlite_path(), |own| own.path().to_owned()));
         let store = existing_part(&config.data_dir);
@@ -163,15 +163,15 @@ impl Proposal {
                 place.warn_unless_in_fstab()?;
                 self.place = Some(place);
             }
-            Err(Exit { text, .. }) => self.risks.push(format!(
-                "the data moves from k3s's disk to {}, because {text}. To choose a disk first: sudo bramble disk DIR",
+            Err(error) => self.risks.push(format!(
+                "the data moves from k3s's disk to {}, because {error}. To choose a disk first: sudo bramble disk DIR",
                 config.data_dir.display()
             )),
         }
         Ok(())
     }
 
-    fn choose_tuning(&mut self, node: &Node, mut wishes: Wishes, asks: bool) -> Result<(), Exit> {
+    fn choose_tuning(&mut self, node: &Node, mut wishes: Wishes, asks: bool) -> Result<()> {
         let present = &node.service.tuning;
         if node.service.boards.is_some() && wishes.tls.take() == Some(false) {
             return Err(refused("this board is a member of a Bramble cluster, which always uses mutual TLS"));
@@ -250,7 +250,7 @@ impl Proposal {
     }
 
     /// Checks what can be checked while k3s runs.
-    fn check_source(&mut self, node: &Node, own: &Own) -> Result<(), Exit> {
+    fn check_source(&mut self, node: &Node, own: &Own) -> Result<()> {
         let quota = self.quota(node);
         let bytes = match own {
             Own::Sqlite(path) => {

@@ -15,11 +15,11 @@ use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::store::Store;
 use crate::config::Config;
 use crate::error::Fault;
-use crate::terminal::Exit;
 use crate::terminal::progress::{with_elapsed, with_progress};
+use crate::terminal::{CommandError, Result, failure};
 
 /// Stops k3s, if it is installed.
-pub fn stop_k3s(node: &Node) -> Result<(), Exit> {
+pub fn stop_k3s(node: &Node) -> Result<()> {
     if node.facts.is_installed() {
         println_lossy!("Stopping k3s. Its pods keep running.");
         k3s::stop()?;
@@ -28,17 +28,17 @@ pub fn stop_k3s(node: &Node) -> Result<(), Exit> {
 }
 
 /// Stops k3s, and then the service, so that no write follows.
-pub fn stop_both(node: &Node) -> Result<(), Exit> {
+pub fn stop_both(node: &Node) -> Result<()> {
     stop_k3s(node)?;
     node.service.stop()
 }
 
-fn start_k3s(node: &Node) -> Result<(), Exit> {
+fn start_k3s(node: &Node) -> Result<()> {
     if node.facts.is_installed() { k3s::start() } else { Ok(()) }
 }
 
 /// Starts k3s again after the failure of a step, on the datastore that it selects now. Returns the error to report.
-pub fn recover(node: &Node, journal: Journal, failure: Exit) -> Exit {
+pub fn recover(node: &Node, journal: Journal, error: CommandError) -> CommandError {
     let facts = &node.facts;
     // k3s would start on an empty database, or on the one that an earlier switch has converted.
     let lacks_newest_data = match facts.datastore {
@@ -57,38 +57,38 @@ pub fn recover(node: &Node, journal: Journal, failure: Exit) -> Exit {
             .map(|()| "k3s stays stopped, and its pods keep running. Remove the cause, and repeat this"),
         _ => finish(node, journal).map(|()| "k3s keeps its own datastore"),
     });
-    Exit::error(format!("{}. {}", failure.text, outcome.map_or_else(|second| format!("Also, {}", second.text), str::to_owned)))
+    error.outcome(outcome.map_or_else(|second| format!("Also, {second}"), str::to_owned))
 }
 
 /// Reads the stopped service's store.
-pub fn read_store(node: &Node) -> Result<Backup, Exit> {
+pub fn read_store(node: &Node) -> Result<Backup> {
     let config = &node.service.config;
     let scratch = scratch_dir(&config.data_dir);
     let state = with_elapsed("Reading the store", || MemberState::read(&config.data_dir, config.wal_dir.as_deref(), &scratch))?;
     if let Some(cause) = &state.corruption {
-        return Err(Exit::error(format!("Bramble's store is damaged: {cause}")));
+        return Err(failure(format!("Bramble's store is damaged: {cause}")));
     }
     Ok(with_progress(|progress| state.into_backup(&scratch, progress))?)
 }
 
 /// Replaces k3s's SQLite database with the stopped service's data.
-pub fn export_to_sqlite(node: &Node) -> Result<(), Exit> {
+pub fn export_to_sqlite(node: &Node) -> Result<()> {
     sqlite::replace(&node.k3s.sqlite_path(), &read_store(node)?)
 }
 
 /// Makes k3s select SQLite.
-pub fn select_sqlite(node: &Node) -> Result<(), Exit> {
+pub fn select_sqlite(node: &Node) -> Result<()> {
     let drop_in = &node.k3s.drop_in;
     let (_, is_named) = datastore::sqlite_target(&node.k3s.settings, &drop_in.origin());
     drop_in.write(&if is_named { drop_in.with_endpoint(SQLITE_ENDPOINT) } else { drop_in.without_datastore() })
 }
 
 /// Starts k3s, which has selected its own datastore, and moves a store that is only a copy out of the service's way.
-pub fn finish(node: &Node, journal: Journal) -> Result<(), Exit> {
+pub fn finish(node: &Node, journal: Journal) -> Result<()> {
     let service = &node.service;
     let config = &service.config;
     let is_etcd = match node.datastore_now()? {
-        Datastore::Bramble => return Err(Exit::error("k3s's settings have changed meanwhile. Run this command again")),
+        Datastore::Bramble => return Err(failure("k3s's settings have changed meanwhile").remedy("Run this command again")),
         datastore => matches!(datastore, Datastore::Etcd(_)),
     };
     if node.facts.store.kind == StoreKind::Shared {
@@ -123,7 +123,7 @@ pub fn finish(node: &Node, journal: Journal) -> Result<(), Exit> {
 }
 
 /// Removes the files of an interrupted conversion. The server would refuse to start on their empty directory too.
-pub fn discard_conversion(config: &Config) -> Result<(), Exit> {
+pub fn discard_conversion(config: &Config) -> Result<()> {
     let staging = config.dirs().staging();
     if staging.exists() && !config.dirs().member.exists() {
         drop(Staging::create(&config.data_dir, config.wal_dir.as_deref())?);

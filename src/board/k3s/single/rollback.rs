@@ -18,11 +18,11 @@ use crate::error::Fault;
 use crate::migrate::{self, EtcdMember};
 use crate::pending_file::{parent, sync_dir};
 use crate::server::offline::StoppedMember;
-use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
+use crate::terminal::{CommandError, Result};
 
 /// Returns a k3s that ran on Bramble, and the service, to the settings that they had. Returns a sentence about the result.
-pub fn restore_settings(node: &Node, journal: Journal, previous: &Tuning) -> Result<String, Exit> {
+pub fn restore_settings(node: &Node, journal: Journal, previous: &Tuning) -> Result<String> {
     let changes_service = Tuning::read()? != *previous;
     k3s::stop()?;
     let restore = || {
@@ -38,7 +38,7 @@ pub fn restore_settings(node: &Node, journal: Journal, previous: &Tuning) -> Res
 }
 
 /// Returns k3s to the datastore that it had, with any writes since then. Returns a sentence about the result.
-pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<String, Exit> {
+pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<String> {
     // Since an interrupted run, the store may have been restored, or may have gained members.
     let is_copy = StoreKind::of(&node.service, &Store::inspect(&node.service.config)?, Some(&journal)) == StoreKind::Copy;
     let Some(source) = journal.source.clone().filter(|_| is_copy && node.facts.obstacle.is_none()) else {
@@ -46,8 +46,8 @@ pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<Str
         return Ok("k3s stays set to use Bramble, which has all of its data".into());
     };
     println_lossy!("k3s has not come up. Going back to its own datastore.");
-    if let Err(failure) = release::stop_both(node).and_then(|()| give_back(node, &source)) {
-        return Err(release::recover(node, journal, failure));
+    if let Err(error) = release::stop_both(node).and_then(|()| give_back(node, &source)) {
+        return Err(release::recover(node, journal, error));
     }
     release::finish(node, journal)?;
     let state = if k3s::wait_until(timeout, &|| true) { "runs" } else { "is starting" };
@@ -55,7 +55,7 @@ pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<Str
 }
 
 /// Makes the stopped k3s select the datastore `source`, after bringing that up to date.
-fn give_back(node: &Node, source: &Source) -> Result<(), Exit> {
+fn give_back(node: &Node, source: &Source) -> Result<()> {
     let has_writes = {
         let config = &node.service.config;
         let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
@@ -75,7 +75,7 @@ fn give_back(node: &Node, source: &Source) -> Result<(), Exit> {
 }
 
 /// Copies etcd's member directory `kept`, with the stopped service's data in place of its own. Returns the copy.
-fn update_etcd(node: &Node, kept: &Path) -> Result<PathBuf, Exit> {
+fn update_etcd(node: &Node, kept: &Path) -> Result<PathBuf> {
     let copy = kept.with_extension("partial");
     // Only an interrupted run has left one.
     _ = fs::remove_dir_all(&copy);
@@ -86,12 +86,12 @@ fn update_etcd(node: &Node, kept: &Path) -> Result<PathBuf, Exit> {
         copied.map_err(|error| Fault::io("copy etcd's files to", &copy, &error))?;
         Ok(original.write_updated(&release::read_store(node)?, &DataDir::of_member(&copy).db)?)
     };
-    fill().inspect_err(|_: &Exit| _ = fs::remove_dir_all(&copy))?;
+    fill().inspect_err(|_: &CommandError| _ = fs::remove_dir_all(&copy))?;
     Ok(copy)
 }
 
 /// Renames a directory durably.
-pub fn rename(from: &Path, to: &Path) -> Result<(), Exit> {
+pub fn rename(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).map_err(|error| Fault::io("rename", from, &error))?;
     Ok(sync_dir(parent(to))?)
 }

@@ -15,8 +15,8 @@ use crate::board::machine::store::move_files_aside;
 use crate::error::Fault;
 use crate::migrate::KineExport;
 use crate::pending_file::{parent, sync_dir};
-use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
+use crate::terminal::{Result, failure};
 
 /// The advice for a board without the program.
 pub const INSTALL: &str = "run `sudo apt install sqlite3` first";
@@ -41,7 +41,7 @@ pub fn revision(database: &Path) -> Option<i64> {
 
 /// Puts a verified database with the current state of `store` at `database`, and moves an existing one aside. k3s must not be set
 /// to use it, because an interruption can leave it missing.
-pub fn replace(database: &Path, store: &Backup) -> Result<(), Exit> {
+pub fn replace(database: &Path, store: &Backup) -> Result<()> {
     let database = &resolve(database);
     let export = with_progress(|progress| KineExport::new(store, progress))?;
     let staging = database.with_added_extension("partial");
@@ -66,7 +66,7 @@ pub fn replace(database: &Path, store: &Backup) -> Result<(), Exit> {
 }
 
 /// Moves `database` aside, and leaves a tombstone in its place. k3s must not be set to use it.
-pub fn retire(database: &Path) -> Result<(), Exit> {
+pub fn retire(database: &Path) -> Result<()> {
     let database = &resolve(database);
     move_aside(database)?;
     Ok(place_tombstone(database)?)
@@ -89,9 +89,9 @@ fn move_aside(database: &Path) -> Result<(), Fault> {
 }
 
 /// SQLite syncs the file when it commits.
-fn build(path: &Path, export: &KineExport<'_>) -> Result<(), Exit> {
+fn build(path: &Path, export: &KineExport<'_>) -> Result<()> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(|error| Fault::io("create", path, &error))?;
-    let cannot_run = |error: io::Error| Exit::error(format!("cannot run sqlite3: {error}: {INSTALL}"));
+    let cannot_run = |error: io::Error| failure(format!("cannot run sqlite3: {error}")).remedy(INSTALL);
     let mut child =
         program().arg(path).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(cannot_run)?;
     let mut input = BufWriter::new(child.stdin.take().expect("standard input is piped"));
@@ -100,7 +100,7 @@ fn build(path: &Path, export: &KineExport<'_>) -> Result<(), Exit> {
     let output = child.wait_with_output().map_err(cannot_run)?;
     if !output.status.success() {
         let cause = String::from_utf8_lossy(&output.stderr);
-        return Err(Exit::error(format!("sqlite3 cannot write {} ({}): {}", path.display(), output.status, cause.trim())));
+        return Err(failure(format!("sqlite3 cannot write {} ({}): {}", path.display(), output.status, cause.trim())));
     }
     Ok(written?)
 }

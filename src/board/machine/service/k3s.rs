@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::unit::{Unit, systemctl};
 use crate::board::RETRY_DELAY;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// The directories in which k3s's installer and distributions' packages put the unit.
 pub const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
@@ -30,24 +30,24 @@ pub fn other_units() -> Vec<(String, String)> {
 }
 
 /// Makes systemd read the unit's drop-ins again.
-pub fn reload() -> Result<(), Exit> {
+pub fn reload() -> Result<()> {
     systemctl("daemon-reload").map(drop)
 }
 
 /// Begins a restart.
-pub fn restart() -> Result<(), Exit> {
+pub fn restart() -> Result<()> {
     systemctl("restart --no-block k3s").map(drop)
 }
 
 /// Begins a start, unless k3s runs.
-pub fn start() -> Result<(), Exit> {
+pub fn start() -> Result<()> {
     // systemd refuses to start a unit that has recently failed too often.
     _ = systemctl("reset-failed k3s");
     systemctl("start --no-block k3s").map(drop)
 }
 
 /// Stops k3s, and returns when it has exited. Its pods keep running.
-pub fn stop() -> Result<(), Exit> {
+pub fn stop() -> Result<()> {
     systemctl("stop k3s").map(drop)
 }
 

@@ -22,7 +22,7 @@ use crate::config::{Config, LOOPBACK_TLS_DIR, Tls};
 use crate::error::Fault;
 use crate::host::{OsRandom, Random as _};
 use crate::pb::etcdserverpb::StatusResponse;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 use tuning::Tuning;
 use unit::systemctl;
 
@@ -51,13 +51,13 @@ pub struct Service {
 
 impl Service {
     /// Reads the settings on behalf of `command`, which needs root.
-    pub fn open(command: &str) -> Result<Service, Exit> {
+    pub fn open(command: &str) -> Result<Service> {
         let lock = lock(command)?;
         Ok(Service { lock: Some(lock), ..Service::inspect()? })
     }
 
     /// Reads the settings for a caller that changes nothing.
-    pub fn inspect() -> Result<Service, Exit> {
+    pub fn inspect() -> Result<Service> {
         let mut service = Service::read(|_| true)?;
         let dir = Path::new(INSTALLED);
         // An interrupted `cluster install` may have copied the folder without configuring the service.
@@ -72,7 +72,7 @@ impl Service {
     }
 
     /// Reads the settings again, after the command has changed them.
-    pub fn reread(&mut self) -> Result<(), Exit> {
+    pub fn reread(&mut self) -> Result<()> {
         let mut changed = Service::inspect()?;
         std::mem::swap(&mut changed.found, &mut self.found);
         *self = Service { lock: self.lock.take(), ..changed };
@@ -81,25 +81,25 @@ impl Service {
 
     /// Opens the service for a command that replaces its settings, which may therefore be invalid. Of `config`, only the
     /// directories are the service's.
-    pub fn open_to_reconfigure(command: &str) -> Result<Service, Exit> {
+    pub fn open_to_reconfigure(command: &str) -> Result<Service> {
         let lock = lock(command)?;
         Ok(Service { lock: Some(lock), ..Service::read(|name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name))? })
     }
 
-    fn read(is_parsed: fn(&str) -> bool) -> Result<Service, Exit> {
+    fn read(is_parsed: fn(&str) -> bool) -> Result<Service> {
         let found = Unit::query()?;
         if found.has_flags() {
-            return Err(Exit::error(
-                "bramble.service has flags in ExecStart: make them ETCD_* variables in /etc/default/bramble",
-            ));
+            return Err(
+                failure("bramble.service has flags in ExecStart").remedy("make them ETCD_* variables in /etc/default/bramble")
+            );
         }
         let environment = found.environment()?;
         let parsed: Vec<(String, String)> = environment.iter().filter(|(name, _)| is_parsed(name)).cloned().collect();
         let invalid =
-            |why| Exit::error(format!("the settings of bramble.service are invalid: {why}. Correct /etc/default/bramble"));
+            |why| failure(format!("the settings of bramble.service are invalid: {why}")).remedy("Correct /etc/default/bramble");
         let config = server_config(&[], &parsed).map_err(invalid)?;
         if !config.data_dir.is_absolute() || config.wal_dir.as_ref().is_some_and(|dir| !dir.is_absolute()) {
-            return Err(Exit::error("bramble.service must set ETCD_DATA_DIR, and any ETCD_WAL_DIR, to an absolute path"));
+            return Err(failure("bramble.service must set ETCD_DATA_DIR, and any ETCD_WAL_DIR, to an absolute path"));
         }
         Ok(Service { found, config, environment, boards: None, tls: Tls::default(), tuning: Tuning::read()?, lock: None })
     }
@@ -115,30 +115,29 @@ impl Service {
     }
 
     /// Fails if the server ignores the variables that commands set.
-    pub fn check_uses_variables(&self) -> Result<(), Exit> {
+    pub fn check_uses_variables(&self) -> Result<()> {
         match self.variable("ETCD_CONFIG_FILE") {
             Some(_) => {
-                Err(Exit::error("bramble.service sets ETCD_CONFIG_FILE, so it ignores variables: make the change in that file"))
+                Err(failure("bramble.service sets ETCD_CONFIG_FILE, so it ignores variables")
+                    .remedy("make the change in that file"))
             }
             None => Ok(()),
         }
     }
 
     /// Fails if the disk that `bramble disk` has chosen is missing. A new store would then land below its mount point.
-    pub fn check_disk_is_mounted(&self) -> Result<(), Exit> {
+    pub fn check_disk_is_mounted(&self) -> Result<()> {
         let dir = &self.config.data_dir;
         if dir.exists() || dir == Path::new(DEFAULT_DATA_DIR) || !Path::new(DISK_VARIABLES).exists() {
             return Ok(());
         }
-        Err(Exit::error(format!(
-            "the store's directory {} is missing: mount its disk. If that disk is lost, run `sudo bramble disk {DEFAULT_DATA_DIR}`",
-            dir.display()
-        )))
+        Err(failure(format!("the store's directory {} is missing", dir.display()))
+            .remedy(format!("mount its disk. If that disk is lost, run `sudo bramble disk {DEFAULT_DATA_DIR}`")))
     }
 
     /// Links the default data directory as the service's first start does, if a purge has left the link's target. systemd refuses
     /// to start if a command has created a directory in the link's place.
-    pub fn link_data_dir(&self) -> Result<(), Exit> {
+    pub fn link_data_dir(&self) -> Result<()> {
         let dir = Path::new(DEFAULT_DATA_DIR);
         let target = Path::new("private/bramble");
         if self.config.data_dir != dir || dir.symlink_metadata().is_ok() || !dir.with_file_name(target).exists() {
@@ -148,7 +147,7 @@ impl Service {
     }
 
     /// Whether the service is stopped now. It is not while it starts, or exits and restarts.
-    pub fn is_stopped(&self) -> Result<bool, Exit> {
+    pub fn is_stopped(&self) -> Result<bool> {
         Ok(Unit::query()?.is_stopped())
     }
 
@@ -158,17 +157,17 @@ impl Service {
     }
 
     /// Stops the service, and returns when the server has exited.
-    pub fn stop(&self) -> Result<(), Exit> {
+    pub fn stop(&self) -> Result<()> {
         systemctl("stop bramble").map(drop)
     }
 
     /// Starts the service, and returns when it is ready. Fails if the server exits.
-    pub fn start(&self) -> Result<(), Exit> {
+    pub fn start(&self) -> Result<()> {
         self.start_and_ask(&|| Ok(()))
     }
 
     /// Starts the service, and waits until it is ready and `ask` succeeds. Fails if the server exits.
-    pub fn start_and_ask<T>(&self, ask: &dyn Fn() -> Result<T, String>) -> Result<T, Exit> {
+    pub fn start_and_ask<T>(&self, ask: &dyn Fn() -> Result<T, String>) -> Result<T> {
         let was_running = self.is_running();
         self.start_in_background()?;
         if !was_running {
@@ -192,13 +191,13 @@ impl Service {
             if unit.state == UnitState::Restarting
                 || start.elapsed() > if unit.is_starting() { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT }
             {
-                return Err(Exit::error(format!("bramble.service does not serve: {why}. For the cause, {SEE_LOG}")));
+                return Err(failure(format!("bramble.service does not serve: {why}")).remedy(format!("For the cause, {SEE_LOG}")));
             }
         }
     }
 
     /// Starts the service without waiting for it.
-    pub fn start_in_background(&self) -> Result<(), Exit> {
+    pub fn start_in_background(&self) -> Result<()> {
         systemctl("start --no-block bramble").map(drop)
     }
 
@@ -211,17 +210,17 @@ impl Service {
     }
 
     /// Makes systemd read the unit's files again.
-    pub fn reload(&self) -> Result<(), Exit> {
+    pub fn reload(&self) -> Result<()> {
         systemctl("daemon-reload").map(drop)
     }
 
     /// Makes the service start at boot.
-    pub fn enable(&self) -> Result<(), Exit> {
+    pub fn enable(&self) -> Result<()> {
         systemctl("enable bramble").map(drop)
     }
 
     /// Keeps the service from starting at boot.
-    pub fn disable(&self) -> Result<(), Exit> {
+    pub fn disable(&self) -> Result<()> {
         systemctl("disable bramble").map(drop)
     }
 
@@ -231,7 +230,7 @@ impl Service {
     }
 
     /// Moves the stopped service's store aside. Returns the data directory that now holds it, if there was one.
-    pub fn move_store_aside(&self) -> Result<Option<PathBuf>, Exit> {
+    pub fn move_store_aside(&self) -> Result<Option<PathBuf>> {
         Ok(store::move_aside(&self.config.data_dir, self.config.wal_dir.as_deref(), Aside::Old)?)
     }
 
@@ -247,17 +246,15 @@ impl Service {
     }
 
     /// Fails while other boards run a cluster that has a quorum, or is about to.
-    pub fn check_others_are_down(&self) -> Result<(), Exit> {
+    pub fn check_others_are_down(&self) -> Result<()> {
         let others = self.probe_others();
         if !probe::include_quorum(&others) {
             return Ok(());
         }
-        Err(Exit::error(format!(
-            "the cluster still runs with a quorum on {}. Nothing was changed. To give this board that cluster's data, run \
-             `sudo bramble cluster rejoin`. To take the whole cluster back in time, first run `sudo systemctl stop bramble` \
-             on the other boards",
-            probe::names(&others)
-        )))
+        Err(failure(format!("the cluster still runs with a quorum on {}", probe::names(&others))).unchanged().remedy(
+            "To give this board that cluster's data, run `sudo bramble cluster rejoin`. To take the whole cluster back in \
+             time, first run `sudo systemctl stop bramble` on the other boards",
+        ))
     }
 
     /// The highest revision among the running members of the other boards.
@@ -277,9 +274,9 @@ impl Service {
     }
 
     /// Fails if the service would force a new cluster at every start.
-    pub fn check_is_not_forced(&self) -> Result<(), Exit> {
+    pub fn check_is_not_forced(&self) -> Result<()> {
         match self.config.force_new_cluster {
-            true => Err(Exit::error("bramble.service sets ETCD_FORCE_NEW_CLUSTER, which acts at every start: remove it")),
+            true => Err(failure("bramble.service sets ETCD_FORCE_NEW_CLUSTER, which acts at every start").remedy("remove it")),
             false => Ok(()),
         }
     }
@@ -293,7 +290,7 @@ impl Service {
     }
 
     /// The service's state once a start has ended. A member with a verdict may wait for ever, so its start is not awaited.
-    pub fn settled_unit(&self) -> Result<Unit, Exit> {
+    pub fn settled_unit(&self) -> Result<Unit> {
         let start = Instant::now();
         loop {
             let unit = Unit::query()?;
@@ -327,10 +324,10 @@ impl Service {
 }
 
 /// Excludes a second command on behalf of `command`, which needs root.
-fn lock(command: &str) -> Result<File, Exit> {
+fn lock(command: &str) -> Result<File> {
     if !rustix::process::geteuid().is_root() {
-        return Err(Exit::error(format!("{command} changes the service: run it with sudo")));
+        return Err(failure(format!("{command} changes the service")).remedy("run it with sudo"));
     }
     // Without systemd, that is the cause to report.
-    folder::lock(Path::new(UNIT_DIR)).map_err(|exit| Unit::query().err().unwrap_or(exit))
+    folder::lock(Path::new(UNIT_DIR)).map_err(|error| Unit::query().err().unwrap_or(error))
 }

@@ -6,7 +6,7 @@ use crate::board::SEE_LOG;
 use crate::board::cluster::pki::roster::Roster;
 use crate::board::remote::probe;
 use crate::config::Tls;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// The condition of a restart.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,16 +19,15 @@ pub enum Restart {
 
 impl Service {
     /// Restarts the service in one job of systemd, which completes even if this process is killed.
-    pub fn restart(&self, condition: Restart) -> Result<(), Exit> {
+    pub fn restart(&self, condition: Restart) -> Result<()> {
         if condition == Restart::IfSpare {
             self.check_is_spare().map_err(|why| {
-                Exit::error(format!(
-                    "a restart could cost the cluster its quorum ({why}). Start the other boards and run this again, or accept \
-                     a pause and run `sudo systemctl restart bramble`"
-                ))
+                failure(format!("a restart could cost the cluster its quorum ({why})")).remedy(
+                    "Start the other boards and run this again, or accept a pause and run `sudo systemctl restart bramble`",
+                )
             })?;
         }
-        systemctl("restart bramble").map(drop).map_err(|_| Exit::error(format!("bramble.service does not start: {SEE_LOG}")))
+        systemctl("restart bramble").map(drop).map_err(|_| failure("bramble.service does not start").remedy(SEE_LOG))
     }
 
     /// The warning for the operator if stopping the member would pause its cluster.

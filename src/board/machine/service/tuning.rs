@@ -18,7 +18,7 @@ use crate::board::machine::paths::TUNING_DROP_IN;
 use crate::config::server_config::server_config;
 use crate::config::{LOOPBACK_TLS_DIR, Url};
 use crate::error::Fault;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 /// The line of [`TUNING_DROP_IN`] that shows mutual TLS starts with this.
 pub const TLS_DIRECTIVE: &str = "LoadCredential=loopback.key:";
@@ -55,7 +55,7 @@ pub struct Tuning {
 
 impl Tuning {
     /// Reads the drop-in.
-    pub fn read() -> Result<Tuning, Exit> {
+    pub fn read() -> Result<Tuning> {
         Ok(Tuning::parse(&folder::read_if_exists(Path::new(TUNING_DROP_IN))?.unwrap_or_default()))
     }
 
@@ -99,7 +99,7 @@ impl Tuning {
     }
 
     /// Makes these the settings of the service's next start. Intact keys are kept, and unused ones are deleted.
-    pub fn write(&self, service: &Service) -> Result<(), Exit> {
+    pub fn write(&self, service: &Service) -> Result<()> {
         let keys = Path::new(LOOPBACK_TLS_DIR);
         if !self.has_its_keys() {
             remove_keys()?;
@@ -156,7 +156,7 @@ fn tls_variables() -> Vec<(String, String)> {
     variables
 }
 
-fn remove_keys() -> Result<(), Exit> {
+fn remove_keys() -> Result<()> {
     match fs::remove_dir_all(LOOPBACK_TLS_DIR) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Fault::io("remove", Path::new(LOOPBACK_TLS_DIR), &error).into()),
         Ok(()) | Err(_) => Ok(()),

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::board::machine::folder;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// The start of the status text of a server that systemd counts as running, although it still waits. The phase follows.
 pub const STARTING_STATUS: &str = "still starting: ";
@@ -37,27 +37,28 @@ pub enum UnitState {
 }
 
 /// Runs `systemctl` with the space-separated `args`, and returns its output.
-pub(super) fn systemctl(args: &str) -> Result<String, Exit> {
+pub(super) fn systemctl(args: &str) -> Result<String> {
     let output = Command::new("systemctl").args(args.split(' ')).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| Exit::error(format!("cannot run systemctl: {error}. This command needs systemd")))?;
+    let output =
+        output.map_err(|error| failure(format!("cannot run systemctl: {error}")).remedy("This command needs systemd"))?;
     if !output.status.success() {
-        return Err(Exit::error(format!("`systemctl {args}` failed: {}", String::from_utf8_lossy(&output.stderr).trim())));
+        return Err(failure(format!("`systemctl {args}` failed: {}", String::from_utf8_lossy(&output.stderr).trim())));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 impl Unit {
     /// Reads the service's current state and settings.
-    pub fn query() -> Result<Unit, Exit> {
+    pub fn query() -> Result<Unit> {
         let unit = Unit::query_any()?;
         match unit.property("LoadState") {
             "loaded" => Ok(unit),
-            state => Err(Exit::error(format!("bramble.service is {state}: install Bramble's package, or unmask the unit"))),
+            state => Err(failure(format!("bramble.service is {state}")).remedy("install Bramble's package, or unmask the unit")),
         }
     }
 
     /// Like [`Unit::query`], also if the unit is missing or masked.
-    pub fn query_any() -> Result<Unit, Exit> {
+    pub fn query_any() -> Result<Unit> {
         systemctl(&format!("show bramble --property={PROPERTIES}")).map(Unit::parse)
     }
 
@@ -97,7 +98,7 @@ impl Unit {
     }
 
     /// The variables with which the running process has started. The configured ones stand in if `/proc` does not show them.
-    pub fn process_environment(&self) -> Result<BTreeMap<String, String>, Exit> {
+    pub fn process_environment(&self) -> Result<BTreeMap<String, String>> {
         let Ok(bytes) = fs::read(self.process().join("environ")) else { return Ok(self.environment()?.into_iter().collect()) };
         let text = String::from_utf8_lossy(&bytes);
         Ok(text
@@ -125,13 +126,13 @@ impl Unit {
     }
 
     /// The non-empty value of a variable in the service's environment.
-    pub fn variable(&self, name: &str) -> Result<Option<String>, Exit> {
+    pub fn variable(&self, name: &str) -> Result<Option<String>> {
         Ok(self.environment()?.into_iter().find(|(key, _)| key == name).map(|(_, value)| value))
     }
 
     /// The non-empty variables of the service. As in systemd, later assignments override earlier ones, and files override
     /// `Environment=`.
-    pub fn environment(&self) -> Result<Vec<(String, String)>, Exit> {
+    pub fn environment(&self) -> Result<Vec<(String, String)>> {
         let mut is_quoted = false;
         let words = self.property("Environment").split(|c| {
             is_quoted ^= c == '"';

@@ -7,10 +7,10 @@ use tempfile::TempDir;
 
 use crate::config::Config;
 use crate::data_dir::DataDir;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure};
 
 /// Returns a data directory below `scratch`. A checkpoint that the member writes meanwhile can tear the copy.
-pub fn of_running(config: &Config, scratch: &Path) -> Result<TempDir, Exit> {
+pub fn of_running(config: &Config, scratch: &Path) -> Result<TempDir> {
     let member = config.dirs().member;
     let copy = || {
         let dir = TempDir::with_prefix_in("bramble-copy-", scratch)?;
@@ -20,11 +20,9 @@ pub fn of_running(config: &Config, scratch: &Path) -> Result<TempDir, Exit> {
         Ok(dir)
     };
     let dir = copy().map_err(|error: io::Error| {
-            Exit::error(format!(
-                "cannot copy the running member's store to {} to inspect it: {error}. Run `sudo systemctl stop bramble` and try again",
-                scratch.display()
-            ))
-        })?;
+        failure(format!("cannot copy the running member's store to {} to inspect it: {error}", scratch.display()))
+            .remedy("Run `sudo systemctl stop bramble` and try again")
+    })?;
     // A running member has had no power cut, but in a container its boot id can differ from this process's. If the marker
     // stays, the copy merely reports too high a revision.
     _ = fs::remove_file(DataDir::at(dir.path()).boot_marker());

@@ -13,8 +13,8 @@ use crate::error::Fault;
 use crate::pb::etcdserverpb::Member;
 use crate::server::offline::{Condition, Salvage, StoppedMember, Verified, check_stopped};
 use crate::server::{Bootstrap, Skip};
-use crate::terminal::Exit;
 use crate::terminal::progress::with_elapsed;
+use crate::terminal::{Result, failure};
 
 pub use aside::{Aside, block_empty_start, first_unused, move_aside, move_files_aside};
 pub use copy::copy_tree;
@@ -82,7 +82,7 @@ impl fmt::Display for Usage {
 
 impl Store {
     /// Reads the service's store, whether its member runs or not. Fails if the store is unavailable, and so may be intact.
-    pub fn inspect(config: &Config) -> Result<Store, Exit> {
+    pub fn inspect(config: &Config) -> Result<Store> {
         let mut read = Ok(Store::Missing);
         // A copy may be torn, and a service that keeps failing holds its lock only now and then.
         for _ in 0..COPY_ATTEMPTS {
@@ -100,10 +100,8 @@ impl Store {
             }
         }
         read.map_err(|fault| {
-            Exit::error(format!(
-                "cannot inspect the store, which may be intact: {}. Remove the cause. To give the store up instead, stop the service \
-                 and move {} out of its directory",
-                fault.cause(),
+            failure(format!("cannot inspect the store, which may be intact: {}", fault.cause())).remedy(format!(
+                "Remove the cause. To give the store up instead, stop the service and move {} out of its directory",
                 config.dirs().member.display()
             ))
         })

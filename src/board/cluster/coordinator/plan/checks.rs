@@ -3,7 +3,7 @@
 use super::{Planner, refusal};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::pki::roster::Board;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 impl<'a> Planner<'a> {
     /// The machine at a board's address.
@@ -63,7 +63,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Fails unless the members can be changed.
-    pub(super) fn check_has_quorum(&self) -> Result<(), Exit> {
+    pub(super) fn check_has_quorum(&self) -> Result<()> {
         if self.cards.is_empty() || self.has_quorum() {
             return Ok(());
         }
@@ -74,7 +74,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Fails if ssh reaches none of the boards other than `excluded`, so that the directory may be outdated.
-    pub(super) fn check_some_are_reachable(&self, excluded: &[String]) -> Result<(), Exit> {
+    pub(super) fn check_some_are_reachable(&self, excluded: &[String]) -> Result<()> {
         let mut boards = self.roster().boards.iter().filter(|board| !excluded.contains(&board.name)).peekable();
         if self.cards.iter().any(|card| !excluded.contains(&card.name))
             || boards.peek().is_none()
@@ -89,7 +89,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Fails unless the machine at the address of `board` can take its folder.
-    pub(super) fn check_target(&self, board: &Board) -> Result<(), Exit> {
+    pub(super) fn check_target(&self, board: &Board) -> Result<()> {
         let name = &board.name;
         let address = &board.addresses[0];
         match self.machine(board) {
@@ -113,7 +113,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Asks before boards with a quorum take a new CA, during which the two halves refuse each other.
-    pub(super) fn check_ca_change(&mut self, is_intended: bool) -> Result<(), Exit> {
+    pub(super) fn check_ca_change(&mut self, is_intended: bool) -> Result<()> {
         let has_old_ca = |card: &Card| self.rollout.directory.ca.as_ref() != Some(&card.ca);
         if let Some(card) = self.cards.iter().find(|card| has_old_ca(card) && !card.can_change_ca) {
             return Err(refusal(&format!("the release on {} cannot change its CA", card.name), "Upgrade Bramble there"));

@@ -18,7 +18,7 @@ mod setup;
 
 use super::facts::{Card, Directory, MemberView, Survey};
 use crate::board::cluster::pki::roster::{Board, Roster};
-use crate::terminal::Exit;
+use crate::terminal::{CommandError, Result, failure, misuse};
 
 /// A command with its arguments.
 #[derive(Clone, Debug)]
@@ -98,7 +98,7 @@ struct Planner<'a> {
 }
 
 /// Plans `command`. An error is a refusal.
-pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result<Rollout, Exit> {
+pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result<Rollout> {
     let rollout = Rollout { directory: directory.clone(), retry: "run this command again", ..Rollout::default() };
     let mut planner = Planner { survey, cards: Vec::new(), members: &[], rollout };
     if let Command::NewCa(addresses) = command {
@@ -171,12 +171,12 @@ impl Planner<'_> {
         *generation = generation.saturating_add(1);
     }
 
-    fn unknown_board(&self, name: &str) -> Exit {
+    fn unknown_board(&self, name: &str) -> CommandError {
         let names = self.roster().join(", ", &|board| board.name.clone());
-        Exit::bad_args(format!("there is no board named {}: the boards are {names}", name.escape_debug()))
+        misuse(format!("there is no board named {}: the boards are {names}", name.escape_debug()))
     }
 }
 
-fn refusal(problem: &str, remedy: &str) -> Exit {
-    Exit::error(format!("{problem}. Nothing was changed. {remedy}"))
+fn refusal(problem: &str, remedy: &str) -> CommandError {
+    failure(problem).unchanged().remedy(remedy)
 }

@@ -3,11 +3,11 @@
 use super::{Command, Planner, refusal};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::pki::record::Record;
-use crate::terminal::Exit;
+use crate::terminal::Result;
 
 impl<'a> Planner<'a> {
     /// Selects the cards to trust, and merges their records into the directory's.
-    pub(super) fn reconcile(&mut self, command: &Command) -> Result<(), Exit> {
+    pub(super) fn reconcile(&mut self, command: &Command) -> Result<()> {
         let directory = &self.rollout.directory;
         let mut cards: Vec<&Card> = self.survey.values().filter_map(Machine::card).collect();
         cards.retain(|card| !card.is_revoked_by(&directory.record));

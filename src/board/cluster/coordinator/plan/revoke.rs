@@ -6,11 +6,11 @@ use super::{OnFailure, Planner, Rollout};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::pki::client_folder::folder_name;
 use crate::board::cluster::pki::roster::Board;
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure, misuse};
 
 impl Planner<'_> {
     /// Revokes the keys of the board or client `name`. With `keeps_card`, the board takes new keys and stays a member.
-    pub(super) fn revoke(&mut self, name: &str, keeps_card: bool) -> Result<(), Exit> {
+    pub(super) fn revoke(&mut self, name: &str, keeps_card: bool) -> Result<()> {
         self.check_some_are_reachable(&[name.to_owned()])?;
         // A second revocation would replace the new keys too.
         self.rollout.retry = "run `bramble cluster sync --ssh`";
@@ -23,11 +23,8 @@ impl Planner<'_> {
             _ => {
                 let known: Vec<String> =
                     self.roster().boards.iter().map(|board| &board.name).chain(&directory.clients).cloned().collect();
-                Err(Exit::bad_args(format!(
-                    "there is no board or client named {}: choose one of {}",
-                    name.escape_debug(),
-                    known.join(", ")
-                )))
+                Err(misuse(format!("there is no board or client named {}", name.escape_debug()))
+                    .remedy(format!("choose one of {}", known.join(", "))))
             }
         }
     }
@@ -56,7 +53,7 @@ impl Planner<'_> {
     }
 
     /// Revokes the keys of a card, and says what that cannot take back.
-    pub(super) fn revoke_card(&mut self, name: &str) -> Result<(), Exit> {
+    pub(super) fn revoke_card(&mut self, name: &str) -> Result<()> {
         self.revoke_keys(name)?;
         self.keep_a_founder();
         self.rollout.directory.vacant.insert(name.to_owned());
@@ -71,14 +68,12 @@ impl Planner<'_> {
     }
 
     /// Lists all keys of the folder `name` as revoked. Saving the directory gives the folder new ones.
-    fn revoke_keys(&mut self, name: &str) -> Result<(), Exit> {
+    fn revoke_keys(&mut self, name: &str) -> Result<()> {
         let record = &mut self.rollout.directory.record;
         let keys = record.issued.owned_by(name);
         if keys.0.is_empty() {
-            return Err(Exit::error(format!(
-                "cannot revoke {name}, because its keys are unknown: put its folder back from a backup, or replace the CA with \
-                 `bramble cluster new-ca`"
-            )));
+            return Err(failure(format!("cannot revoke {name}, because its keys are unknown"))
+                .remedy("put its folder back from a backup, or replace the CA with `bramble cluster new-ca`"));
         }
         record.revoked.merge(&keys);
         self.raise_generation();
@@ -88,7 +83,7 @@ impl Planner<'_> {
     }
 
     /// Revokes a card that is gone, of a current or a former board.
-    fn revoke_board(&mut self, name: &str) -> Result<(), Exit> {
+    fn revoke_board(&mut self, name: &str) -> Result<()> {
         if self.roster().boards.iter().all(|board| board.name == name) {
             self.revoke_card(name)?;
             self.rollout.directory.vacant.remove(name);
@@ -112,7 +107,7 @@ impl Planner<'_> {
     }
 
     /// Revokes the keys of a board that keeps its card.
-    fn revoke_copy(&mut self, board: &Board) -> Result<(), Exit> {
+    fn revoke_copy(&mut self, board: &Board) -> Result<()> {
         self.check_target(board)?;
         self.revoke_card(&board.name)?;
         self.rollout.directory.vacant.remove(&board.name);
@@ -123,7 +118,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn revoke_client(&mut self, name: &str) -> Result<(), Exit> {
+    fn revoke_client(&mut self, name: &str) -> Result<()> {
         self.revoke_keys(&folder_name(name))?;
         if self.rollout.directory.clients.iter().any(|client| client == name) {
             self.note(format!("The folder {} gets a new key. Give it to the application, or delete it.", folder_name(name)));

@@ -2,11 +2,11 @@
 
 use super::{OnFailure, Planner, refusal};
 use crate::board::cluster::pki::roster::{Board, Roster};
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure, misuse};
 
 impl Planner<'_> {
     /// Adds boards. One that the roster already lists with the same addresses gets new certificates.
-    pub(super) fn add(&mut self, boards: &[Board]) -> Result<(), Exit> {
+    pub(super) fn add(&mut self, boards: &[Board]) -> Result<()> {
         self.check_some_are_reachable(&[])?;
         self.check_has_quorum()?;
         for board in boards {
@@ -21,7 +21,7 @@ impl Planner<'_> {
     }
 
     /// Gives the place of the board `dead` to `successor`, or to a board with the same name and addresses.
-    pub(super) fn replace(&mut self, dead: &str, successor: Option<&Board>, revokes: bool) -> Result<(), Exit> {
+    pub(super) fn replace(&mut self, dead: &str, successor: Option<&Board>, revokes: bool) -> Result<()> {
         let leaving = [dead.to_owned()];
         self.check_some_are_reachable(&leaving)?;
         if !revokes {
@@ -55,9 +55,9 @@ impl Planner<'_> {
     }
 
     /// Gives boards new addresses. They keep their keys.
-    pub(super) fn move_boards(&mut self, boards: &[Board]) -> Result<(), Exit> {
+    pub(super) fn move_boards(&mut self, boards: &[Board]) -> Result<()> {
         let mut moved = Roster::default();
-        boards.iter().try_for_each(|board| moved.push(board.clone())).map_err(Exit::bad_args)?;
+        boards.iter().try_for_each(|board| moved.push(board.clone())).map_err(misuse)?;
         if let Some(unknown) = boards.iter().find(|board| self.roster().get(&board.name).is_none()) {
             return Err(self.unknown_board(&unknown.name));
         }
@@ -65,7 +65,7 @@ impl Planner<'_> {
         let roster = &mut self.rollout.directory.record.roster;
         for old in std::mem::take(&mut roster.boards) {
             let addresses = moved.get(&old.name).unwrap_or(&old).addresses.clone();
-            roster.push(Board { addresses, ..old }).map_err(Exit::bad_args)?;
+            roster.push(Board { addresses, ..old }).map_err(misuse)?;
         }
         boards
             .iter()
@@ -82,7 +82,7 @@ impl Planner<'_> {
     }
 
     /// Takes boards out of the roster, and their members out of the cluster. A board that has left the roster can be named again.
-    pub(super) fn remove(&mut self, names: &[String]) -> Result<(), Exit> {
+    pub(super) fn remove(&mut self, names: &[String]) -> Result<()> {
         let directory = &self.rollout.directory;
         if let Some(unknown) =
             names.iter().find(|name| !(directory.knows_board(name) || Board::is_name(name) && self.is_member(name)))
@@ -90,9 +90,9 @@ impl Planner<'_> {
             return Err(self.unknown_board(unknown));
         }
         if self.roster().boards.iter().all(|board| names.contains(&board.name) || directory.vacant.contains(&board.name)) {
-            return Err(Exit::error(
-                "no running board would remain. To shut the cluster down, stop bramble.service on each board",
-            ));
+            return Err(
+                failure("no running board would remain").remedy("To shut the cluster down, stop bramble.service on each board")
+            );
         }
         let entry =
             |name: &String| self.roster().boards.iter().chain(&directory.folders).find(|board| board.name == *name).cloned();
@@ -124,7 +124,7 @@ impl Planner<'_> {
     }
 
     /// Puts `successor`, or a board with the same name and addresses, in the place of `dead`. Returns that board.
-    pub(super) fn give_place(&mut self, dead: &str, successor: Option<&Board>) -> Result<Board, Exit> {
+    pub(super) fn give_place(&mut self, dead: &str, successor: Option<&Board>) -> Result<Board> {
         // An earlier run may already have put the successor in the roster.
         let is_successor =
             |board: &Board| successor.is_some_and(|new| new.name == board.name) && board.replaces.iter().any(|name| name == dead);
@@ -156,15 +156,15 @@ impl Planner<'_> {
     }
 
     /// Appends a board. Its name stands for a live member from now on, so no other board may remove that member.
-    fn push(&mut self, board: Board) -> Result<(), Exit> {
+    fn push(&mut self, board: Board) -> Result<()> {
         if self.rollout.directory.knows_client(&board.name) {
-            return Err(Exit::bad_args(format!("{} is the name of a client: give the board another name", board.name)));
+            return Err(misuse(format!("{} is the name of a client", board.name)).remedy("give the board another name"));
         }
         let roster = &mut self.rollout.directory.record.roster;
         for other in &mut roster.boards {
             other.replaces.retain(|dead| *dead != board.name);
         }
-        roster.push(board).map_err(Exit::bad_args)
+        roster.push(board).map_err(misuse)
     }
 
     /// Gives a new card its certificates and its folder.

@@ -4,24 +4,22 @@ use super::{OnFailure, Planner, refusal};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::pki::client_folder::folder_name;
 use crate::board::cluster::pki::roster::{Board, Roster};
-use crate::terminal::Exit;
+use crate::terminal::{Result, failure, misuse};
 
 /// The owner of a replaced CA's key in the list of revoked keys. No folder has this name.
 const FORMER_CA: &str = "former_ca";
 
 impl Planner<'_> {
     /// Creates the roster. Given the same boards again, it only repeats the installs.
-    pub(super) fn init(&mut self, boards: &[Board]) -> Result<(), Exit> {
+    pub(super) fn init(&mut self, boards: &[Board]) -> Result<()> {
         let mut roster = Roster::default();
-        boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(Exit::bad_args)?;
+        boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(misuse)?;
         let existing = &self.roster().boards;
         if !existing.is_empty()
             && !existing.iter().map(|board| Board { is_founder: false, ..board.clone() }).eq(boards.iter().cloned())
         {
-            return Err(Exit::error(
-                "the directory has other boards, and init overwrites nothing: choose another --out, or grow its cluster with \
-                 `bramble cluster add`",
-            ));
+            return Err(failure("the directory has other boards, and init overwrites nothing")
+                .remedy("choose another --out, or grow its cluster with `bramble cluster add`"));
         }
         if existing.is_empty() {
             roster.boards[0].is_founder = true;
@@ -38,7 +36,7 @@ impl Planner<'_> {
     }
 
     /// Makes a directory without a CA the successor of the CA of the board at one of `addresses`.
-    pub(super) fn retire_ca(&mut self, addresses: &[String]) -> Result<(), Exit> {
+    pub(super) fn retire_ca(&mut self, addresses: &[String]) -> Result<()> {
         let Some(seed) = addresses.iter().find_map(|address| self.survey.get(address)?.card()) else {
             return Err(refusal("new-ca has found no board of a cluster", "Name the address of one, and add --ssh"));
         };
@@ -61,7 +59,7 @@ impl Planner<'_> {
     }
 
     /// Installs the present folders.
-    pub(super) fn sync(&mut self) -> Result<(), Exit> {
+    pub(super) fn sync(&mut self) -> Result<()> {
         if self.rollout.directory.ca.is_none() {
             if self.cards.is_empty() {
                 return Err(refusal("that board's keys are revoked", "Name another board"));
@@ -73,7 +71,7 @@ impl Planner<'_> {
     }
 
     /// Issues new certificates for all boards and clients.
-    pub(super) fn renew(&mut self) -> Result<(), Exit> {
+    pub(super) fn renew(&mut self) -> Result<()> {
         let clients: Vec<String> = self.rollout.directory.clients.iter().map(|name| folder_name(name)).collect();
         if !clients.is_empty() {
             self.note(format!("Give each application its folder again: {}.", clients.join(", ")));
@@ -82,7 +80,7 @@ impl Planner<'_> {
         self.install_everywhere(OnFailure::Stop)
     }
 
-    fn install_everywhere(&mut self, on_failure: OnFailure) -> Result<(), Exit> {
+    fn install_everywhere(&mut self, on_failure: OnFailure) -> Result<()> {
         self.check_some_are_reachable(&[])?;
         // An interrupted revocation may have left its member.
         let revoked: Vec<String> = self.rollout.directory.vacant.iter().filter(|name| self.is_member(name)).cloned().collect();
@@ -94,7 +92,7 @@ impl Planner<'_> {
     }
 
     /// If no board has a folder yet, lets the one with the data go first and found the cluster.
-    fn choose_founder(&mut self) -> Result<(), Exit> {
+    fn choose_founder(&mut self) -> Result<()> {
         let keys = |board: &Board| match self.machine(board)? {
             Machine::Standalone { keys } => Some(*keys),
             Machine::Installed(card) => (!self.rollout.directory.owns(card)).then_some(None),
