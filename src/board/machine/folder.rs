@@ -68,10 +68,9 @@ pub fn write_private(path: &Path, text: &str) -> Result<()> {
     write_with_mode(path, text.as_bytes(), 0o600)
 }
 
-/// Like [`write()`], with the file's `mode`.
+/// Like [`write()`], with the `mode` for new contents.
 pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<()> {
-    let has_mode = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o777 == mode);
-    if has_mode && fs::read(path).is_ok_and(|present| present == contents) {
+    if fs::read(path).is_ok_and(|present| present == contents) {
         return Ok(());
     }
     let missing: Vec<&Path> = parent(path).ancestors().take_while(|dir| dir.is_absolute() && !dir.exists()).collect();

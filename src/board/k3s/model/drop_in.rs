@@ -3,6 +3,8 @@
 //! The first selects the datastore, and keeps any other settings that the operator has added to it. An agent reads it too, and exits
 //! on a server's settings. Until a cluster's board is known to be a server, the second file therefore selects it, through variables.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::config::{ENDPOINT, Origin, Settings};
@@ -11,6 +13,7 @@ use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INST
 use crate::board::machine::paths::K3S_DROP_IN;
 use crate::board::machine::service::{Service, k3s};
 use crate::config::LOOPBACK_TLS_DIR;
+use crate::error::Fault;
 use crate::host::crc32c::crc32c;
 use crate::terminal::Result;
 
@@ -162,5 +165,10 @@ fn write_file(path: &Path, text: &str, is_public: bool) -> Result<()> {
     if text.trim().is_empty() {
         return folder::remove(path);
     }
-    if is_public { folder::write(path, text) } else { folder::write_private(path, text) }
+    if !is_public {
+        return folder::write_private(path, text);
+    }
+    folder::write(path, text)?;
+    // Release 0.4.0 has written the same text for root only.
+    Ok(fs::set_permissions(path, Permissions::from_mode(0o644)).map_err(|error| Fault::io("change the mode of", path, &error))?)
 }
