@@ -52,6 +52,7 @@
 //! | [`go`] | Go's syntax for strings, numbers, durations and sizes | |
 //! | [`time_text`] | Formats dates and elapsed times | |
 //! | [`json`] | JSON with Go's escaping | |
+//! | [`finding`] | A problem or an advice in a status | [`escape`] |
 //! | [`escape`] | Escapes untrusted text for terminals and logs | |
 //! | [`outgoing`] | The output buffer of a connection | |
 //! | [`error`] | `Error`, which goes to a client, and `Fault`, which ends the process | |
@@ -89,6 +90,7 @@ mod data_dir;
 pub mod embed;
 pub mod error;
 mod escape;
+mod finding;
 mod go;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod grpc;

@@ -181,7 +181,7 @@ fn health_checks(health: &Health, text: &mut Text) {
     text.value("bramble_health_status", "0 if healthy, 1 if degraded, 2 if failing.", f64::from(Verdict::of(&findings) as u8));
     let mut counts: BTreeMap<[Label<'_>; 2], f64> = BTreeMap::new();
     for finding in &findings {
-        *counts.entry([("id", finding.id), ("severity", finding.severity.name())]).or_default() += 1.0;
+        *counts.entry([("id", &*finding.id), ("severity", finding.severity.name())]).or_default() += 1.0;
     }
     let samples = counts.iter().map(|(labels, count)| (&labels[..], *count));
     text.values("bramble_health_findings", "The findings that `bramble status` shows.", samples);

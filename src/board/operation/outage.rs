@@ -15,17 +15,12 @@ use crate::board::machine::service::Unit;
 use crate::board::restore::unfinished_command;
 use crate::data_dir::DataDir;
 use crate::escape::shell_word;
+use crate::finding::Finding;
+use crate::finding::Severity::{Critical, Note};
 use crate::server::InstalledRoster;
 
-/// A cause, with the fields of a finding.
-pub struct Cause {
-    pub id: &'static str,
-    pub message: String,
-    pub command: String,
-}
-
 /// Why the service has no store to open. Only root can see an unfinished restore.
-pub fn missing_store(unit: &Unit) -> Option<Cause> {
+pub fn missing_store(unit: &Unit) -> Option<Finding> {
     let dir = PathBuf::from(unit.variable("ETCD_DATA_DIR").ok()??);
     // systemd links the directory into /var/lib/private, where only root could resolve it.
     let dir = fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir);
@@ -34,7 +29,7 @@ pub fn missing_store(unit: &Unit) -> Option<Cause> {
 }
 
 /// Why a stopped service is not simply to be started: k3s has a datastore of its own. Only root can see that.
-pub fn unused_service() -> Option<Cause> {
+pub fn unused_service() -> Option<Finding> {
     let facts = Assessment::take().ok()?.facts.filter(|facts| facts.is_installed() && facts.is_local)?;
     let advice = match facts.datastore {
         Datastore::Etcd(_) => "Do not start it, because it would take etcd's ports",
@@ -42,16 +37,16 @@ pub fn unused_service() -> Option<Cause> {
         _ => return None,
     };
     let message = format!("bramble.service is off, and k3s uses {}. {advice}.", facts.datastore.name());
-    Some(Cause { id: "service-stopped", message, command: SWITCH.into() })
+    Some(Finding::new("service-stopped", Note, message).run(SWITCH.to_owned()))
 }
 
 /// Why a starting member waits in vain for the others.
-pub fn changed_address() -> Option<Cause> {
+pub fn changed_address() -> Option<Finding> {
     let (message, command) = InstalledRoster::read()?.moved()?.advice();
-    Some(Cause { id: "address-changed", message, command })
+    Some(Finding::new("address-changed", Critical, message).run(command))
 }
 
-fn missing_mount(dir: &Path) -> Option<Cause> {
+fn missing_mount(dir: &Path) -> Option<Finding> {
     let unmounted = unmounted_above(dir, &Mounts::configured().ok()?, &Mounts::current().ok()?);
     let (advice, command) = match unmounted {
         Some(point) => ("plug it in, and mount it", format!("sudo mount {} && sudo systemctl start bramble", shell_word(&point))),
@@ -65,7 +60,7 @@ fn missing_mount(dir: &Path) -> Option<Cause> {
          disk\" in the manual.",
         dir.display()
     );
-    Some(Cause { id: "mount-missing", message, command })
+    Some(Finding::new("mount-missing", Critical, message).run(command))
 }
 
 /// The outermost mount point on the path to `dir` that `fstab` lists and `mounts` does not.
@@ -78,22 +73,22 @@ fn unmounted_above(dir: &Path, fstab: &Mounts, mounts: &Mounts) -> Option<PathBu
     fstab.above(dir).map(|mount| mount.point.clone()).filter(|point| !is_mounted(point)).min()
 }
 
-fn unfinished_switch() -> Option<Cause> {
+fn unfinished_switch() -> Option<Finding> {
     if let Ok(Some(record)) = Handover::read() {
-        return Some(Cause { id: "switch-unfinished", message: UNFINISHED.into(), command: record.command_line() });
+        return Some(Finding::new("switch-unfinished", Critical, UNFINISHED).run(record.command_line()));
     }
     let message =
         "bramble.service is down, because a change of k3s's datastore has not finished: unless it still runs, repeat it.";
-    Some(Cause { id: "switch-unfinished", message: message.into(), command: Journal::read().ok()??.command.line().into() })
+    Some(Finding::new("switch-unfinished", Critical, message).run(Journal::read().ok()??.command.line().to_owned()))
 }
 
-fn unfinished_move(dirs: &DataDir) -> Option<Cause> {
+fn unfinished_move(dirs: &DataDir) -> Option<Finding> {
     let target = fs::read_link(dirs.moved_link()).ok().filter(|_| !dirs.member.exists())?;
     let message = format!("bramble.service has no store, because its move to {} has not finished: repeat it.", target.display());
-    Some(Cause { id: "move-unfinished", message, command: format!("sudo bramble disk {}", shell_word(&target)) })
+    Some(Finding::new("move-unfinished", Critical, message).run(format!("sudo bramble disk {}", shell_word(&target))))
 }
 
-fn unfinished_restore(dirs: &DataDir) -> Option<Cause> {
+fn unfinished_restore(dirs: &DataDir) -> Option<Finding> {
     let has_no_store = dirs.staging().exists() && !dirs.member.exists();
     let (advice, command) = match has_no_store.then(unfinished_command)? {
         Some(command) => ("a restore has not finished: unless it still runs, repeat it", command),
@@ -103,7 +98,7 @@ fn unfinished_restore(dirs: &DataDir) -> Option<Cause> {
         }
         None => ("it awaits its data: restore a backup", "sudo bramble restore".to_owned()),
     };
-    Some(Cause { id: "restore-unfinished", message: format!("bramble.service has no store, because {advice}."), command })
+    Some(Finding::new("restore-unfinished", Critical, format!("bramble.service has no store, because {advice}.")).run(command))
 }
 
 #[cfg(test)]

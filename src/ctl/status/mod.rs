@@ -18,8 +18,9 @@ use super::session::{Session, names_endpoints};
 use crate::board::machine::service::Unit;
 use crate::client::{Failure, block_on, timeout_after};
 use crate::escape;
+use crate::finding::Finding;
 use connection::ConnectionFlags;
-use problem::Problem;
+use problem::critical;
 
 pub(crate) use service::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
 
@@ -97,7 +98,7 @@ fn print_problems(
     session: &mut Session,
     endpoint: &str,
     needs_heading: bool,
-    problems: &[Problem],
+    problems: &[Finding],
     flags: &ConnectionFlags,
 ) -> Result<(), Exit> {
     if session.format == Format::Json {
@@ -122,12 +123,12 @@ struct Outage {
     /// The error of the request.
     error: String,
     /// The state of the server, if it runs on this machine.
-    diagnosis: Option<Problem>,
+    diagnosis: Option<Finding>,
 }
 
 impl Outage {
-    fn problems(self) -> Vec<Problem> {
-        self.diagnosis.into_iter().chain([Problem::critical("no-status", self.error, None)]).collect()
+    fn problems(self) -> Vec<Finding> {
+        self.diagnosis.into_iter().chain([critical("no-status", self.error, None)]).collect()
     }
 
     fn print(&self) {
@@ -238,15 +239,15 @@ impl PageRequest<'_> {
 }
 
 /// Describes the server at the default endpoint, on a machine without systemd or without the package.
-fn diagnose_without_service(miss: &Miss) -> Option<Problem> {
+fn diagnose_without_service(miss: &Miss) -> Option<Finding> {
     match miss {
-        Miss::Refused(_) => Some(Problem::critical(
+        Miss::Refused(_) => Some(critical(
             "service-stopped",
             "No server runs at the default endpoint, and systemd has no bramble.service. Start the server, or name it with \
              --endpoints. If it has exited, the last line of its log says why.",
             None,
         )),
-        Miss::Silent => Some(Problem::critical(
+        Miss::Silent => Some(critical(
             "service-unresponsive",
             "The server accepts connections, but is starting or hangs. Its log shows the progress, and so does this command \
              with --endpoints set to its --listen-peer-urls or --listen-metrics-urls.",

@@ -1,64 +1,28 @@
 //! The problems that `status` prints: the findings of a status page, and the reasons why there is no page.
 
-use std::fmt;
-
-use serde::Serialize;
+use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::escape;
+use crate::finding::{Finding, Severity};
 
-/// A problem, with the fields of a finding on the status page.
-#[derive(Serialize)]
-pub struct Problem {
-    id: String,
-    severity: String,
-    message: String,
-    /// The command to run next.
-    command: Option<String>,
-}
-
-impl Problem {
-    pub fn critical(id: &str, message: impl Into<String>, command: Option<&str>) -> Problem {
-        Problem { id: id.into(), severity: "critical".into(), message: message.into(), command: command.map(str::to_owned) }
-    }
-
-    pub fn note(id: &str, message: String, command: Option<&str>) -> Problem {
-        Problem { severity: "note".into(), ..Problem::critical(id, message, command) }
-    }
-
-    fn of_finding(finding: &Value) -> Problem {
-        let text = |name: &str| finding[name].as_str().map(str::to_owned);
-        Problem {
-            id: text("id").unwrap_or_default(),
-            severity: text("severity").unwrap_or_default(),
-            message: text("message").unwrap_or_default(),
-            command: text("command"),
-        }
-    }
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:<9} {}", escape::text(&self.severity), escape::text(&self.message))?;
-        self.command.iter().try_for_each(|command| write!(f, "\n{:<9} run: {}", "", escape::text(command)))
-    }
+/// A reason why there is no page.
+pub fn critical(id: &'static str, message: impl Into<String>, command: Option<&str>) -> Finding {
+    Finding::new(id, Severity::Critical, message).run(command.map(str::to_owned))
 }
 
 /// The problems on a status page in JSON, worst first.
-pub fn on_page(page: &[u8]) -> Vec<Problem> {
+pub fn on_page(page: &[u8]) -> Vec<Finding> {
     let page: Value = serde_json::from_slice(page).unwrap_or_default();
-    if let Some(findings) = page["findings"].as_array() {
-        return findings.iter().map(Problem::of_finding).filter(|problem| problem.severity != "note").collect();
+    if let Ok(findings) = Vec::<Finding>::deserialize(&page["findings"]) {
+        return findings.into_iter().filter(Finding::is_problem).collect();
     }
     // Earlier releases have no findings.
     let Some(errors) = page["errors"].as_array() else {
-        return vec![Problem::critical("no-status", "The response is not a status page of Bramble.", None)];
+        return vec![critical("no-status", "The response is not a status page of Bramble.", None)];
     };
-    let errors = errors.iter().filter_map(Value::as_str).map(|error| Problem::critical("error", error, None));
+    let errors = errors.iter().filter_map(Value::as_str).map(|error| critical("error", error, None));
     let warnings = page["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    errors
-        .chain(warnings.map(|text| Problem { severity: "warning".into(), ..Problem::critical("warning", text, None) }))
-        .collect()
+    errors.chain(warnings.map(|text| Finding::new("warning", Severity::Warning, text))).collect()
 }
 
 #[cfg(test)]
@@ -66,7 +30,7 @@ mod tests {
     use super::*;
 
     fn printed(page: &str) -> Vec<String> {
-        on_page(page.as_bytes()).iter().map(Problem::to_string).collect()
+        on_page(page.as_bytes()).iter().map(Finding::to_string).collect()
     }
 
     #[test]

@@ -6,12 +6,13 @@
 use std::process::{Command, Stdio};
 
 use super::Miss;
-use super::problem::Problem;
+use super::problem::critical;
 use crate::board::machine::service::{STARTING_STATUS, Unit, UnitState};
-use crate::board::operation::outage::{self, Cause};
+use crate::board::operation::outage;
 use crate::client::Endpoint;
 use crate::config::is_board_certificate;
 use crate::escape::shell_argument;
+use crate::finding::Finding;
 
 /// The start of the status text of a server that exits with an error. The cause follows.
 pub(crate) const FAILED_STATUS: &str = "failed: ";
@@ -34,15 +35,15 @@ pub fn listens_at(unit: &Unit, endpoint: &str) -> bool {
 }
 
 /// The problem that explains `miss`, or `None` if the error of the request says all that is known.
-pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
+pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding> {
     let cause = match unit.state {
         UnitState::Running => None,
         // A starting server may be restoring or converting its store by itself.
         UnitState::Starting => outage::changed_address(),
         UnitState::Stopped | UnitState::Stopping | UnitState::Restarting | UnitState::Failed => outage::missing_store(unit),
     };
-    if let Some(Cause { id, message, command }) = cause {
-        return Some(Problem::critical(id, message, Some(&command)));
+    if cause.is_some() {
+        return cause;
     }
     Some(match unit.property("LoadState") {
         _ if unit.is_running() => return describe_running(unit, miss, endpoint),
@@ -61,9 +62,9 @@ pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
     })
 }
 
-fn describe_stop(miss: &Miss) -> Problem {
+fn describe_stop(miss: &Miss) -> Finding {
     match (outage::unused_service(), miss) {
-        (Some(Cause { id, message, command }), _) => Problem::note(id, message, Some(&command)),
+        (Some(note), _) => note,
         (None, Miss::Rejected(_) | Miss::Answered(_)) => stopped(
             "bramble.service is stopped, and another server has its port, such as k3s's embedded etcd.",
             "sudo bramble k3s status",
@@ -72,7 +73,7 @@ fn describe_stop(miss: &Miss) -> Problem {
     }
 }
 
-fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem> {
+fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding> {
     let urls = client_urls(unit, "ETCD_ADVERTISE_CLIENT_URLS");
     let url = urls.split(',').next().unwrap_or_default();
     let (id, message, command) = match miss {
@@ -89,11 +90,11 @@ fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Problem>
         _ if !listens_at(unit, endpoint) => ("service-elsewhere", format!("bramble.service runs at {url}."), status_at(url)),
         _ => return None,
     };
-    Some(Problem::critical(id, message, Some(&command)))
+    Some(critical(id, message, Some(&command)))
 }
 
 /// Only the operator knows where their own certificates are, so there is a command only if it needs none of them.
-fn describe_tls(unit: &Unit, url: &str) -> Problem {
+fn describe_tls(unit: &Unit, url: &str) -> Finding {
     let ca = variable(unit, "ETCD_TRUSTED_CA_FILE");
     let (accepted, flags) = match ca {
         Some(_) => ("clients with a certificate from its CA", "--cacert, --cert and --key"),
@@ -103,7 +104,7 @@ fn describe_tls(unit: &Unit, url: &str) -> Problem {
     let command = metrics.split(',').find(|url| url.starts_with("http:")).map(status_at);
     let command = command.or_else(|| is_board_certificate(ca?).then(|| "sudo bramble status".to_owned()));
     let message = format!("bramble.service runs, but accepts only {accepted}: {url} needs {flags}.");
-    Problem::critical("client-certificate", message, command.as_deref())
+    critical("client-certificate", message, command.as_deref())
 }
 
 fn status_at(url: &str) -> String {
@@ -111,7 +112,7 @@ fn status_at(url: &str) -> String {
 }
 
 /// Describes a service that has exited. With `Restart=always`, systemd calls it "activating".
-fn describe_failure(unit: &Unit) -> Problem {
+fn describe_failure(unit: &Unit) -> Finding {
     if let Some(cause) = reported_failure(unit) {
         let (cause, command) = cause.rsplit_once(COMMAND_SEPARATOR).unwrap_or((cause, SHOW_LOG));
         return failing(cause, command);
@@ -130,7 +131,7 @@ fn describe_failure(unit: &Unit) -> Problem {
     failing(&format!("{cause}{}", quote_last_error()), SHOW_LOG)
 }
 
-fn describe_start(unit: &Unit) -> Problem {
+fn describe_start(unit: &Unit) -> Finding {
     if reported_failure(unit).is_some() {
         return describe_failure(unit);
     }
@@ -157,16 +158,16 @@ fn client_urls(unit: &Unit, name: &str) -> String {
     variable(unit, name).unwrap_or_else(|| DEFAULT_URL.to_owned())
 }
 
-fn stopped(message: &str, command: &str) -> Problem {
-    Problem::critical("service-stopped", message, Some(command))
+fn stopped(message: &str, command: &str) -> Finding {
+    critical("service-stopped", message, Some(command))
 }
 
-fn starting(detail: &str, command: &str) -> Problem {
-    Problem::critical("service-starting", format!("bramble.service is starting: {detail}"), Some(command))
+fn starting(detail: &str, command: &str) -> Finding {
+    critical("service-starting", format!("bramble.service is starting: {detail}"), Some(command))
 }
 
-fn failing(cause: &str, command: &str) -> Problem {
-    Problem::critical("service-failing", format!("bramble.service is failing: {cause}."), Some(command))
+fn failing(cause: &str, command: &str) -> Finding {
+    critical("service-failing", format!("bramble.service is failing: {cause}."), Some(command))
 }
 
 /// A sentence with the service's last error since the boot. It is empty if this user cannot read the journal, or if a volatile

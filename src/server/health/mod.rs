@@ -23,7 +23,7 @@ use crate::metrics::WriteStats;
 use crate::mvcc::{Stats, Usage};
 
 pub(super) use growth::{Footprint, Growth};
-pub(crate) use k3s::{K3sFinding, K3sReport, K3sTopic};
+pub(crate) use k3s::K3sReport;
 pub(super) use kept_files::{KeptFiles, kept_files};
 pub(crate) use members::Contact;
 pub(super) use members::{DefragPhase, HEALTH_QUESTION, HealthAnswer, MemberTracker};

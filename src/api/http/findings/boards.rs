@@ -1,10 +1,10 @@
 //! Checks that the boards agree with the cluster: their addresses, roster and revocations, and their local clients' settings.
 
-use super::Severity::{Critical, Note, Warning};
+use super::Severity::{Critical, Warning};
 use super::{AT_THE_FOLDERS, Finding, log_command};
 use crate::config::CLUSTER_DIR;
 use crate::escape::is_plain_word;
-use crate::server::{Health, K3sFinding, K3sTopic, MemberHealth};
+use crate::server::{Health, MemberHealth};
 
 const SYNC: &str = "bramble cluster sync --ssh";
 
@@ -14,11 +14,7 @@ pub fn address(health: &Health) -> Vec<Finding> {
 }
 
 pub fn k3s(health: &Health) -> Vec<Finding> {
-    let convert = |found: &K3sFinding| {
-        let severity = if found.id == K3sTopic::Advice { Note } else { Warning };
-        Finding::new(found.id.name(), severity, &found.message).run(found.command.clone())
-    };
-    health.figures.k3s.iter().flat_map(|report| &report.findings).map(convert).collect()
+    health.figures.k3s.iter().flat_map(|report| &report.findings).cloned().collect()
 }
 
 pub fn local_clients(health: &Health) -> Vec<Finding> {

@@ -15,9 +15,8 @@ mod tests;
 
 use std::path::Path;
 
-use serde::Serialize;
-
 use crate::escape;
+use crate::finding::{Finding, Severity};
 use crate::server::Health;
 use crate::time_text::span;
 
@@ -57,18 +56,6 @@ const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[
     cluster::size,
 ];
 
-/// How much a finding matters, in ascending order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// Worth knowing. It leaves the member healthy.
-    Note,
-    /// The member serves, but needs attention.
-    Warning,
-    /// Requests fail, or the data cannot be trusted.
-    Critical,
-}
-
 /// The overall result. The numbers are those of `bramble_health_status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -77,32 +64,11 @@ pub enum Verdict {
     Failing = 2,
 }
 
-/// One result of a check.
-#[derive(Clone, Debug, Serialize)]
-pub struct Finding {
-    pub id: &'static str,
-    pub severity: Severity,
-    /// One sentence. It may contain text from outside the program.
-    pub message: String,
-    /// A shell command that fixes the problem or, if none can, shows its cause.
-    pub command: Option<String>,
-}
-
 /// Runs all checks. The most severe findings come first.
 pub fn check(health: &Health) -> Vec<Finding> {
     let mut findings: Vec<Finding> = CHECKS.iter().flat_map(|check| check(health)).collect();
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     findings
-}
-
-impl Severity {
-    pub fn name(self) -> &'static str {
-        match self {
-            Severity::Note => "note",
-            Severity::Warning => "warning",
-            Severity::Critical => "critical",
-        }
-    }
 }
 
 impl Verdict {
@@ -120,16 +86,6 @@ impl Verdict {
             Verdict::Degraded => "degraded",
             Verdict::Failing => "failing",
         }
-    }
-}
-
-impl Finding {
-    fn new(id: &'static str, severity: Severity, message: impl Into<String>) -> Finding {
-        Finding { id, severity, message: message.into(), command: None }
-    }
-
-    fn run(self, command: impl Into<Option<String>>) -> Finding {
-        Finding { command: command.into(), ..self }
     }
 }
 

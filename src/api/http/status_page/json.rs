@@ -3,7 +3,8 @@
 use serde::Serialize;
 
 use super::MemberStatus;
-use crate::api::http::findings::{self, Finding, Verdict};
+use crate::api::http::findings::{self, Verdict};
+use crate::finding::Finding;
 use crate::server::Health;
 
 #[derive(Serialize)]

@@ -14,8 +14,10 @@ use super::record::K3sRecord;
 use super::state::{self, CONTINUE, RESTART, SHOW_INSTALLER, SWITCH, State};
 use super::token::Fit;
 use crate::board::machine::service::Service;
+use crate::finding::Finding;
+use crate::finding::Severity::Warning;
 use crate::pending_file::parent;
-use crate::server::{K3sFinding, K3sReport, K3sTopic};
+use crate::server::K3sReport;
 use crate::terminal::{CommandError, Result, failure};
 
 /// The result of an inspection.
@@ -36,8 +38,7 @@ impl Assessment {
         let facts = Installation::read().map(|k3s| K3sFacts::ask(&k3s, &service));
         let mut report = facts.as_ref().map_or_else(unreadable, state::assess);
         if let Ok(Some(record)) = Handover::read() {
-            report.findings =
-                vec![K3sFinding { id: K3sTopic::Unfinished, message: UNFINISHED.into(), command: Some(record.command_line()) }];
+            report.findings = vec![state::finding("switch-unfinished", UNFINISHED, &record.command_line())];
         }
         Ok(Assessment { report, facts: facts.ok(), service })
     }
@@ -45,8 +46,8 @@ impl Assessment {
     /// The lines of `k3s status`, each with its label.
     pub fn lines(&self) -> Vec<(&'static str, String)> {
         let mut lines = vec![("k3s", self.report.summary.clone())];
-        for K3sFinding { id, message, command } in &self.report.findings {
-            lines.push((if *id == K3sTopic::Advice { "note" } else { "warning" }, message.clone()));
+        for Finding { severity, message, command, .. } in &self.report.findings {
+            lines.push((severity.name(), message.clone()));
             let record = K3sRecord::find(&carried_files(&self.service)).filter(|_| command.as_deref() == Some(SHOW_INSTALLER));
             let command = record.map(|record| record.installer_line()).or(command.clone());
             lines.extend(command.map(|command| ("", format!("run: {command}"))));
@@ -74,10 +75,8 @@ impl Assessment {
     /// The report, with a finding if k3s depends on a service that is down.
     pub fn with_service_state(mut self) -> Assessment {
         if self.facts.as_ref().is_some_and(|facts| State::of(facts) == State::Switched && !facts.is_serving) {
-            let message = "k3s is set to use Bramble, which is not running on this board.".into();
-            self.report
-                .findings
-                .insert(0, K3sFinding { id: K3sTopic::Datastore, message, command: Some("sudo bramble status".into()) });
+            let message = "k3s is set to use Bramble, which is not running on this board.";
+            self.report.findings.insert(0, state::finding("k3s-datastore", message, "sudo bramble status"));
         }
         self
     }
@@ -162,7 +161,7 @@ pub fn print_installer_step(record: Option<&K3sRecord>, service: &Service) {
     }
 }
 
-fn print_finding(finding: &K3sFinding) {
+fn print_finding(finding: &Finding) {
     println_escaped!("{}", finding.message);
     if let Some(command) = &finding.command {
         println_escaped!("Next: {command}");
@@ -171,6 +170,6 @@ fn print_finding(finding: &K3sFinding) {
 
 fn unreadable(error: &CommandError) -> K3sReport {
     let message = format!("Bramble cannot tell which datastore k3s uses, because it {error}.");
-    let findings = vec![K3sFinding { id: K3sTopic::Datastore, message, command: None }];
+    let findings = vec![Finding::new("k3s-datastore", Warning, message)];
     K3sReport { state: "unknown".into(), summary: "has settings that cannot be read".into(), findings }
 }

@@ -5,7 +5,8 @@ use super::facts::{K3sFacts, StoreKind};
 use super::installation::{Activity, Role};
 use super::journal::Direction;
 use super::token::Fit;
-use crate::server::{K3sFinding, K3sReport, K3sTopic};
+use crate::finding::Finding;
+use crate::server::K3sReport;
 
 /// The commands that a finding can name.
 pub const SWITCH: &str = Direction::Switch.line();
@@ -93,7 +94,7 @@ pub fn assess(facts: &K3sFacts) -> K3sReport {
     let findings = match facts.unfinished.filter(|_| can_resume) {
         Some(command) => {
             let message = "A change of k3s's datastore has not finished: unless it still runs, repeat it.";
-            vec![finding(K3sTopic::Unfinished, message, command.line())]
+            vec![finding("switch-unfinished", message, command.line())]
         }
         None if state == State::Switched => {
             [second_server(facts), activity(facts), single_endpoint(facts), improvement(facts)].into_iter().flatten().collect()
@@ -137,35 +138,35 @@ fn is_expected(facts: &K3sFacts) -> bool {
     facts.is_local && facts.has_record && facts.fit() != Fit::NoCluster
 }
 
-fn next_step(state: State, facts: &K3sFacts) -> Option<K3sFinding> {
+fn next_step(state: State, facts: &K3sFacts) -> Option<Finding> {
     let name = facts.datastore.name();
     Some(match state {
         State::Agent if facts.has_server_settings => {
             let message = "The k3s agent exits on the server's settings in config.yaml.d/bramble.yaml: remove them.";
-            finding(K3sTopic::Datastore, message, LEAVE)
+            finding("k3s-datastore", message, LEAVE)
         }
         State::Agent | State::External if is_expected(facts) && facts.store.api_servers == 0 => {
             let message = format!(
                 "k3s {} now, so nothing uses the cluster in this store: if that is intended, turn Bramble off.",
                 summary(state, facts)
             );
-            finding(K3sTopic::Datastore, message, "sudo systemctl disable --now bramble")
+            finding("k3s-datastore", message, "sudo systemctl disable --now bramble")
         }
         State::Unmanaged | State::Agent | State::External | State::Switched => return None,
         State::DataMissing => {
             let message = "k3s has had a cluster, but neither its own datastore nor this store holds it: mount or adopt the disk that \
                            has it, or restore a backup.";
-            finding(K3sTopic::Datastore, message, RESTORE)
+            finding("k3s-datastore", message, RESTORE)
         }
         State::NotSwitched if !facts.is_installed() && is_expected(facts) => not_installed(),
         _ if !facts.is_installed() && !is_expected(facts) => return None,
         State::NotSwitched if matches!(facts.datastore, Datastore::Etcd(_)) && facts.is_serving => finding(
-            K3sTopic::Datastore,
+            "k3s-datastore",
             "k3s's embedded etcd cannot start while Bramble has its ports: switch, or stop Bramble.",
             SWITCH,
         ),
         State::New | State::NotSwitched => finding(
-            K3sTopic::Advice,
+            K3sReport::ADVICE,
             format!("k3s {}, and Bramble neither serves it nor backs it up.", summary(state, facts)),
             SWITCH,
         ),
@@ -174,56 +175,56 @@ fn next_step(state: State, facts: &K3sFacts) -> Option<K3sFinding> {
                 "k3s is set to use {name}, without backups, although this store holds a cluster: choose whether to continue that one \
                  (--continue) or to keep k3s's (--fresh)."
             );
-            finding(K3sTopic::Datastore, message, SWITCH)
+            finding("k3s-datastore", message, SWITCH)
         }
         State::LockedOut => match token_obstacle(facts.fit()) {
-            Some(obstacle) => finding(K3sTopic::Token, format!("{obstacle} first, or start afresh with --fresh."), SWITCH),
+            Some(obstacle) => finding("k3s-token", format!("{obstacle} first, or start afresh with --fresh."), SWITCH),
             None => {
                 let message = "k3s lacks the token or the CAs of the cluster in this store, as after an uninstall: choose whether to \
                                continue that cluster (--continue) or to start afresh (--fresh).";
-                finding(K3sTopic::Token, message, SWITCH)
+                finding("k3s-token", message, SWITCH)
             }
         },
         State::Disconnected => {
-            finding(K3sTopic::Datastore, "k3s is not connected to its cluster in this store: point it here.", SWITCH)
+            finding("k3s-datastore", "k3s is not connected to its cluster in this store: point it here.", SWITCH)
         }
     })
 }
 
-fn second_server(facts: &K3sFacts) -> Option<K3sFinding> {
+fn second_server(facts: &K3sFacts) -> Option<Finding> {
     let count = facts.store.api_servers;
     let cause = if count > 1 { format!("{count} API servers use") } else { "other servers can reach".into() };
     let problem = format!("k3s holds no leader elections, but {cause} this store, so controllers may work against each other");
     if facts.stops_elections && !facts.is_sole_server() {
-        return Some(finding(K3sTopic::Elections, format!("{problem}: turn them on."), SWITCH));
+        return Some(finding("k3s-elections", format!("{problem}: turn them on."), SWITCH));
     }
     let message = format!("{problem}: remove leader-elect=false from its settings, and restart it.");
-    (facts.owner_stops_elections && count > 1).then(|| finding(K3sTopic::Elections, message, RESTART))
+    (facts.owner_stops_elections && count > 1).then(|| finding("k3s-elections", message, RESTART))
 }
 
-fn activity(facts: &K3sFacts) -> Option<K3sFinding> {
+fn activity(facts: &K3sFacts) -> Option<Finding> {
     match facts.role {
         Role::Absent if is_expected(facts) => Some(not_installed()),
-        Role::Server(Activity::Stopped) => Some(finding(K3sTopic::Advice, "k3s is stopped.", RESTART)),
+        Role::Server(Activity::Stopped) => Some(finding(K3sReport::ADVICE, "k3s is stopped.", RESTART)),
         Role::Server(Activity::Failing) => {
             let message = format!("k3s does not become ready. If it calls files newer than the datastore, run `{CONTINUE}`.");
-            Some(finding(K3sTopic::Failing, message, "sudo journalctl -u k3s -n 50"))
+            Some(finding("k3s-failing", message, "sudo journalctl -u k3s -n 50"))
         }
         _ => None,
     }
 }
 
-fn single_endpoint(facts: &K3sFacts) -> Option<K3sFinding> {
+fn single_endpoint(facts: &K3sFacts) -> Option<Finding> {
     let message = "k3s knows only one member, and fails while that one is out of service: list all members in datastore-endpoint, and \
                    restart k3s.";
-    facts.lacks_second_endpoint.then(|| finding(K3sTopic::Advice, message, RESTART))
+    facts.lacks_second_endpoint.then(|| finding(K3sReport::ADVICE, message, RESTART))
 }
 
-fn not_installed() -> K3sFinding {
-    finding(K3sTopic::Datastore, "This store holds a cluster, but k3s is not installed: install it as it was.", SHOW_INSTALLER)
+fn not_installed() -> Finding {
+    finding("k3s-datastore", "This store holds a cluster, but k3s is not installed: install it as it was.", SHOW_INSTALLER)
 }
 
-fn improvement(facts: &K3sFacts) -> Option<K3sFinding> {
+fn improvement(facts: &K3sFacts) -> Option<Finding> {
     let message = match (facts.is_open, facts.is_tuned) {
         _ if !facts.is_sole_server() || facts.obstacle.is_some() => return None,
         (true, true) => "Every user of this board, and every pod on its network, can read Kubernetes's Secrets: close the store.",
@@ -233,9 +234,10 @@ fn improvement(facts: &K3sFacts) -> Option<K3sFinding> {
         }
         (false, _) => return None,
     };
-    Some(finding(K3sTopic::Advice, message, &format!("{SWITCH} --tls")))
+    Some(finding(K3sReport::ADVICE, message, &format!("{SWITCH} --tls")))
 }
 
-fn finding(id: K3sTopic, message: impl Into<String>, command: &str) -> K3sFinding {
-    K3sFinding { id, message: message.into(), command: Some(command.to_owned()) }
+/// A finding about k3s.
+pub fn finding(id: &'static str, message: impl Into<String>, command: &str) -> Finding {
+    Finding::new(id, K3sReport::severity(id), message).run(command.to_owned())
 }
