@@ -2,18 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use super::Exit;
 use super::flags::{CommandLine, Flag, flag, require_utf8, switch};
 use super::format::Printable;
 use super::output::{Format, Output};
-use super::{discovery, password};
-use crate::client::Address;
-use crate::client::{Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
-use crate::config::lossless;
+use super::{Exit, discovery, password};
+use crate::board::operation::Invocation;
+use crate::client::{Address, Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
 use crate::config::value::Form;
-use crate::config::{Tls, TlsVersion};
+use crate::config::{Tls, TlsVersion, lossless};
 use crate::net::local::is_local;
 use crate::net::reach::resolve;
+use crate::terminal::Consent;
 
 /// etcdctl's default request size limit, in bytes.
 const DEFAULT_MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
@@ -175,6 +174,14 @@ pub(crate) fn check_is_local(line: &CommandLine) -> Result<(), Exit> {
         "this command works on this board's own service, but --endpoints or ETCDCTL_ENDPOINTS names another machine. Run it there, or \
          omit the endpoints. `bramble snapshot save FILE` backs up a remote member",
     ))
+}
+
+/// The shared flags of the command `name`, which changes a board.
+pub(crate) fn invocation(name: &str, line: &CommandLine, consent: Consent) -> Result<Invocation, Exit> {
+    if Format::requested(line)? != Format::Simple {
+        return Err(Exit::bad_feature(format!("{name} supports only --write-out=simple")));
+    }
+    Ok(Invocation { consent, endpoints: if line.is_given("endpoints") { line.list("endpoints") } else { Vec::new() } })
 }
 
 fn options(line: &CommandLine) -> Result<Options, Exit> {

@@ -71,7 +71,8 @@ mod wal_progress;
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub(crate) use handle::{Health, MemberHealth};
 pub(crate) use health::{
-    BackupPlace, Contact, Figures, HIGH_REVISION, InstalledRoster, K3sReport, Setup, SyncCounts, VolatileStore,
+    BackupPlace, Contact, Figures, HIGH_REVISION, InstalledRoster, K3sReport, Setup, SyncCounts, UNFINISHED_COMMANDS,
+    VolatileStore,
 };
 pub(crate) use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, is_ephemeral, lease_renewal};
 pub use peer::NoResponse;

@@ -11,7 +11,66 @@ pub struct Consent {
     pub yes: bool,
 }
 
+/// The description of a change, to which the operator agrees before a command acts.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// What the command has found, and what it is going to do.
+    pub lines: Vec<String>,
+    /// The consequences to which the operator must agree, one clause each.
+    pub risks: Vec<String>,
+    pub question: Question,
+}
+
+/// When a plan needs an answer.
+#[derive(Debug, Default)]
+pub enum Question {
+    /// If it has risks, unless `--yes` has answered.
+    #[default]
+    IfRisky,
+    /// Only if an operator is there. A script goes ahead without `--yes`.
+    IfAttended,
+    /// This question is asked, unless `--yes` has answered it.
+    Always(String),
+    /// This question is asked in spite of `--yes`, because the caller has found this flag to be missing.
+    ForFlag(&'static str, &'static str),
+}
+
+impl Plan {
+    /// A plan of one line.
+    pub fn new(line: impl Into<String>) -> Plan {
+        Plan { lines: vec![line.into()], ..Plan::default() }
+    }
+
+    /// Appends a line.
+    pub fn say(&mut self, line: impl Into<String>) {
+        self.lines.push(line.into());
+    }
+
+    /// Prints the lines and the risks.
+    pub fn print(&self) {
+        for line in &self.lines {
+            println_escaped!("{line}");
+        }
+        for risk in &self.risks {
+            println_escaped!("Warning: {risk}.");
+        }
+    }
+}
+
 impl Consent {
+    /// Prints `plan`, and asks its question. Returns false for a dry run, and fails if the operator declines.
+    pub fn agree(self, plan: &Plan) -> Result<bool> {
+        plan.print();
+        match &plan.question {
+            _ if self.dry_run => println_lossy!("{DRY_RUN}"),
+            Question::IfRisky => confirm("Go ahead?", self.yes || plan.risks.is_empty())?,
+            Question::IfAttended => confirm("Go ahead?", !self.can_ask())?,
+            Question::Always(question) => confirm(question, self.yes)?,
+            Question::ForFlag(question, flag) => confirm_unless_flag(question, flag)?,
+        }
+        Ok(!self.dry_run)
+    }
+
     /// Whether an operator is there to answer questions.
     pub fn can_ask(self) -> bool {
         !self.yes && stdin().is_terminal()

@@ -16,6 +16,7 @@ use crate::board::k3s::model::installation::{Installation, TOKEN as K3S_TOKEN};
 use crate::board::k3s::model::record::{self, K3sRecord};
 use crate::board::k3s::model::report::{self, Assessment};
 use crate::board::machine::service::{Service, Unit, k3s};
+use crate::board::operation::pending;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::terminal::Result;
@@ -125,7 +126,7 @@ pub fn refresh_or_warn(dirs: &DataDir) {
     }
 }
 
-/// The job of `bramble-files.service`: updates the copy and the report about k3s, and asks for a backup if one is due. It takes no
+/// The job of `bramble-files.service`: updates the copy and the reports for the status, and asks for a backup if one is due. It takes no
 /// lock, because it runs whenever another command starts the service.
 pub fn follow_change() -> Result<()> {
     let Some(data_dir) = Unit::query()?.variable("ETCD_DATA_DIR")? else { return Ok(()) };
@@ -133,6 +134,7 @@ pub fn follow_change() -> Result<()> {
     if !dirs.member.exists() {
         return Ok(());
     }
+    pending::publish();
     let start = Instant::now();
     let mut is_due = false;
     // systemd does not watch while this runs, so the last step is always a comparison.

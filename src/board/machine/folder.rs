@@ -5,6 +5,9 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use serde::Serialize;
+use tempfile::NamedTempFile;
+
 use crate::config::CLUSTER_RECORD_FILES;
 use crate::error::Fault;
 use crate::host::unix_time;
@@ -84,6 +87,20 @@ pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<()> {
     Ok(file.commit()?)
 }
 
+/// Replaces a report for the server atomically. Several processes may do so at once. `None`, or a failure, leaves no report.
+pub fn publish(path: &str, report: Option<&impl Serialize>) {
+    let write = |report| -> io::Result<()> {
+        let mut file = NamedTempFile::new_in(parent(Path::new(path)))?;
+        file.write_all(&serde_json::to_vec(report)?)?;
+        file.as_file().set_permissions(Permissions::from_mode(0o644))?;
+        Ok(file.persist(path).map(drop)?)
+    };
+    if report.is_none_or(|report| write(report).is_err()) {
+        // The file may not exist, or this user may not be root.
+        _ = fs::remove_file(path);
+    }
+}
+
 /// Removes a file durably, if it exists.
 pub fn remove(path: &Path) -> Result<()> {
     if remove_unsynced(path)? { Ok(sync_dir(parent(path))?) } else { Ok(()) }
@@ -112,7 +129,8 @@ pub fn lock(dir: &Path) -> Result<File> {
     let file = File::open(dir).map_err(|error| Fault::io("open", dir, &error))?;
     match file.try_lock() {
         Err(fs::TryLockError::WouldBlock) => {
-            Err(failure("another `bramble cluster`, `k3s`, `restore` or `backup` command is running").remedy("wait for it"))
+            Err(failure("another `bramble cluster`, `k3s`, `restore`, `disk` or `backup` command is running")
+                .remedy("wait for it"))
         }
         // Some network file systems cannot lock a directory.
         Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(file),

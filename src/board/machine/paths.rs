@@ -11,6 +11,11 @@ pub const DEFAULT_DATA_DIR: &str = "/var/lib/bramble";
 /// The unit's `ETCD_BACKUP_DEFAULT_DIR`, which systemd creates.
 pub const DEFAULT_BACKUP_DIR: &str = "/var/lib/bramble-backups";
 
+// Every command
+
+/// With a dot and the command's name, the note of a command that has begun to act. In this format, 1, it holds the command line.
+pub const NOTE: &str = "/var/lib/bramble-unfinished-1";
+
 // `backup`
 
 /// The proven settings.

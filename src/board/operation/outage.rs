@@ -3,29 +3,33 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::pending::{self, Pending};
 use crate::board::k3s::model::datastore::Datastore;
 use crate::board::k3s::model::facts::StoreKind;
-use crate::board::k3s::model::handover::{Handover, UNFINISHED};
-use crate::board::k3s::model::journal::Journal;
 use crate::board::k3s::model::report::Assessment;
 use crate::board::k3s::model::state::SWITCH;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DISK_VARIABLES;
-use crate::board::machine::service::Unit;
-use crate::board::restore::unfinished_command;
+use crate::board::machine::service::{Unit, UnitState};
 use crate::data_dir::DataDir;
 use crate::escape::shell_word;
 use crate::finding::Finding;
 use crate::finding::Severity::{Critical, Note};
 use crate::server::InstalledRoster;
 
-/// Why the service has no store to open. Only root can see an unfinished restore.
-pub fn missing_store(unit: &Unit) -> Option<Finding> {
-    let dir = PathBuf::from(unit.variable("ETCD_DATA_DIR").ok()??);
+/// Why the service is down or has no store to open, with the first step first. Only root can see all causes.
+pub fn causes(unit: &Unit) -> Vec<Finding> {
+    let dir = unit.variable("ETCD_DATA_DIR").ok().flatten().map(PathBuf::from);
     // systemd links the directory into /var/lib/private, where only root could resolve it.
-    let dir = fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir);
-    let dirs = DataDir::at(&dir);
-    missing_mount(&dir).or_else(unfinished_switch).or_else(|| unfinished_move(&dirs)).or_else(|| unfinished_restore(&dirs))
+    let dir = dir.map(|dir| fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir));
+    let unfinished = pending::read(dir.as_deref()).into_iter().filter(Pending::explains_outage);
+    let mut causes = Vec::from_iter(dir.as_deref().and_then(missing_mount));
+    causes.extend(unfinished.map(|pending| pending.finding(Critical)));
+    // A starting server may be restoring or converting its store by itself.
+    if causes.is_empty() && unit.state != UnitState::Starting {
+        causes.extend(dir.and_then(|dir| awaited_data(&DataDir::at(&dir))));
+    }
+    causes
 }
 
 /// Why a stopped service is not simply to be started: k3s has a datastore of its own. Only root can see that.
@@ -73,32 +77,15 @@ fn unmounted_above(dir: &Path, fstab: &Mounts, mounts: &Mounts) -> Option<PathBu
     fstab.above(dir).map(|mount| mount.point.clone()).filter(|point| !is_mounted(point)).min()
 }
 
-fn unfinished_switch() -> Option<Finding> {
-    if let Ok(Some(record)) = Handover::read() {
-        return Some(Finding::new("switch-unfinished", Critical, UNFINISHED).run(record.command_line()));
-    }
-    let message =
-        "bramble.service is down, because a change of k3s's datastore has not finished: unless it still runs, repeat it.";
-    Some(Finding::new("switch-unfinished", Critical, message).run(Journal::read().ok()??.command.line().to_owned()))
-}
-
-fn unfinished_move(dirs: &DataDir) -> Option<Finding> {
-    let target = fs::read_link(dirs.moved_link()).ok().filter(|_| !dirs.member.exists())?;
-    let message = format!("bramble.service has no store, because its move to {} has not finished: repeat it.", target.display());
-    Some(Finding::new("move-unfinished", Critical, message).run(format!("sudo bramble disk {}", shell_word(&target))))
-}
-
-fn unfinished_restore(dirs: &DataDir) -> Option<Finding> {
-    let has_no_store = dirs.staging().exists() && !dirs.member.exists();
-    let (advice, command) = match has_no_store.then(unfinished_command)? {
-        Some(command) => ("a restore has not finished: unless it still runs, repeat it", command),
-        // `bramble disk` leaves this state when it gives up a dead disk.
-        None if InstalledRoster::read().is_some_and(|roster| roster.boards.len() > 1) => {
-            ("it awaits its data: copy that from the other boards", "sudo bramble cluster rejoin".to_owned())
-        }
-        None => ("it awaits its data: restore a backup", "sudo bramble restore".to_owned()),
+/// `bramble disk` leaves this state when it gives up a dead disk.
+fn awaited_data(dirs: &DataDir) -> Option<Finding> {
+    let (advice, command) = match InstalledRoster::read() {
+        _ if dirs.member.exists() || !dirs.staging().exists() => return None,
+        Some(roster) if roster.boards.len() > 1 => ("copy that from the other boards", "sudo bramble cluster rejoin"),
+        _ => ("restore a backup", "sudo bramble restore"),
     };
-    Some(Finding::new("restore-unfinished", Critical, format!("bramble.service has no store, because {advice}.")).run(command))
+    let message = format!("bramble.service has no store, because it awaits its data: {advice}.");
+    Some(Finding::new("restore-unfinished", Critical, message).run(command.to_owned()))
 }
 
 #[cfg(test)]

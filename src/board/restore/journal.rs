@@ -59,11 +59,6 @@ pub fn begin(source: &Source, request: &RestoreArgs, file: Option<&BackupFile>, 
     folder::write(Path::new(RESTORE_UNFINISHED), &label(source, request))
 }
 
-/// The command that finishes an interrupted restore. Only root can read it.
-pub fn unfinished_command() -> Option<String> {
-    fs::read_to_string(RESTORE_COMMAND).ok().filter(|_| Path::new(RESTORE_UNFINISHED).exists())
-}
-
 /// The scheduled backup that the last restore has chosen.
 pub fn restored_file() -> Option<BackupFile> {
     BackupFile::parse(&fs::read_to_string(RESTORE_BACKUP).ok()?, 0)

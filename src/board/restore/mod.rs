@@ -41,7 +41,6 @@ use source::{Checked, Reader};
 
 pub use arguments::RestoreArgs;
 pub use files::{Files, Incoming, keep_aside};
-pub use journal::unfinished_command;
 
 /// Runs the command. `identities` are the keys in the request's files.
 pub fn run(request: &RestoreArgs, identities: Identities) -> Result<()> {

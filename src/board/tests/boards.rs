@@ -2,7 +2,7 @@
 
 use crate::board::cluster::coordinator::facts::{Card, Machine, MemberView};
 use crate::board::cluster::coordinator::plan::Install;
-use crate::board::cluster::member::install_plan::{Action, Folder, InstallFacts, Question};
+use crate::board::cluster::member::install_plan::{Action, Doubt, Folder, InstallFacts};
 use crate::board::cluster::member::recover::check_quorum_is_lost;
 use crate::board::cluster::member::rejoin::{self, Fate};
 use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, PEER_PORT};
@@ -179,7 +179,7 @@ impl Boards {
         let (record, warnings) = facts.record().map_err(|error| error.to_string())?;
         let (action, question) =
             facts.decide(&record.roster, || Ok(Store::Intact(self.summary(at)))).map_err(|error| error.to_string())?;
-        if matches!(question, Some(Question::FoundEmpty | Question::GiveUp(_))) {
+        if matches!(question, Some(Doubt::FoundEmpty | Doubt::GiveUp(_))) {
             return Err(format!("{question:?}"));
         }
         let folder = Folder { record, ..facts.folder };

@@ -15,7 +15,9 @@ use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
 use super::session::{Session, names_endpoints};
+use crate::board::k3s::model::report;
 use crate::board::machine::service::Unit;
+use crate::board::operation::pending;
 use crate::client::{Failure, block_on, timeout_after};
 use crate::escape;
 use crate::finding::Finding;
@@ -48,7 +50,7 @@ impl Run for Status {
             format => return Err(Exit::bad_feature(format!("{} not supported as output format", format.name()))),
         };
         if !names_endpoints(line) {
-            refresh_k3s_report();
+            refresh_reports();
         }
         let endpoints = session.endpoints();
         let mut failed = None;
@@ -75,10 +77,14 @@ impl Run for Status {
     }
 }
 
-/// Lets the page show k3s's state as of now, if this user is root. A stalled disk or server must not hold the page up.
-fn refresh_k3s_report() {
+/// Lets the page show the board's state as of now, if this user is root. A stalled disk or server must not hold the page up.
+fn refresh_reports() {
     if rustix::process::geteuid().is_root() {
-        block_on(timeout_after(Some(FIRST_ATTEMPT), smol::unblock(crate::board::k3s::model::report::publish)));
+        let publish = || {
+            pending::publish();
+            report::publish();
+        };
+        block_on(timeout_after(Some(FIRST_ATTEMPT), smol::unblock(publish)));
     }
 }
 
@@ -123,7 +129,7 @@ struct Outage {
     /// The error of the request.
     error: String,
     /// The state of the server, if it runs on this machine.
-    diagnosis: Option<Finding>,
+    diagnosis: Vec<Finding>,
 }
 
 impl Outage {
@@ -133,7 +139,7 @@ impl Outage {
 
     fn print(&self) {
         eprintln_lossy!("{}", escape::text(&self.error));
-        if let Some(problem) = &self.diagnosis {
+        for problem in &self.diagnosis {
             eprintln_lossy!("{problem}");
         }
     }
@@ -222,8 +228,8 @@ impl PageRequest<'_> {
     fn outage(&self, miss: Miss, service: Option<Unit>) -> Box<Outage> {
         let diagnosis = match service {
             Some(service) => service::diagnose(&service, &miss, self.endpoint),
-            None if names_endpoints(self.line) => None,
-            None => diagnose_without_service(&miss),
+            None if names_endpoints(self.line) => Vec::new(),
+            None => Vec::from_iter(diagnose_without_service(&miss)),
         };
         let code = if matches!(miss, Miss::BadSettings(..)) { Exit::bad_args("").code } else { 1 };
         let cause = match miss {

@@ -34,17 +34,17 @@ pub fn listens_at(unit: &Unit, endpoint: &str) -> bool {
     urls.iter().flat_map(|urls| urls.split(',')).any(|url| !url.is_empty() && address(url) == address(endpoint))
 }
 
-/// The problem that explains `miss`, or `None` if the error of the request says all that is known.
-pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding> {
-    let cause = match unit.state {
-        UnitState::Running => None,
-        // A starting server may be restoring or converting its store by itself.
-        UnitState::Starting => outage::changed_address(),
-        UnitState::Stopped | UnitState::Stopping | UnitState::Restarting | UnitState::Failed => outage::missing_store(unit),
-    };
-    if cause.is_some() {
-        return cause;
+/// The problems that explain `miss`. There are none if the error of the request says all that is known.
+pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Vec<Finding> {
+    let mut causes = outage::causes(unit);
+    // Beside a cause, only the server's own report adds anything.
+    if causes.is_empty() || unit.is_starting() || unit.is_running() || reported_failure(unit).is_some() {
+        causes.extend(describe_unit(unit, miss, endpoint));
     }
+    causes
+}
+
+fn describe_unit(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding> {
     Some(match unit.property("LoadState") {
         _ if unit.is_running() => return describe_running(unit, miss, endpoint),
         "masked" => stopped("bramble.service is masked.", "sudo systemctl unmask bramble && sudo systemctl start bramble"),
@@ -58,7 +58,7 @@ pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding> {
             Some(_) => describe_failure(unit),
             None => stopped("bramble.service is stopping.", SHOW_LOG),
         },
-        _ => describe_start(unit),
+        _ => outage::changed_address().unwrap_or_else(|| describe_start(unit)),
     })
 }
 

@@ -14,7 +14,7 @@ use crate::raft::{Index, MemberId};
 use crate::server::availability::Absence;
 use crate::server::health::{
     Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, K3sReport, Protection, Setup, SyncCounts,
-    kept_files,
+    kept_files, unfinished_commands,
 };
 use crate::server::kubernetes::{has_revision_limit, stored_bootstrap};
 use crate::server::message::Input;
@@ -188,6 +188,7 @@ impl Handle {
             written: self.written(),
             bootstrap_key: stored_bootstrap(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?.map(|data| data.key),
             k3s: self.shared.health.setup.is_service.then(K3sReport::read).flatten(),
+            unfinished: if self.shared.health.setup.is_service { unfinished_commands() } else { Vec::new() },
             moved: roster.as_ref().filter(|_| !is_reached).and_then(InstalledRoster::moved),
             roster,
             has_revision_limit: has_limit.map_err(|fault| self.shared.on_read_fault(fault)).ok()?,

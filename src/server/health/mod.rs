@@ -12,6 +12,7 @@ mod roster;
 mod sampled;
 mod setup;
 mod syncs;
+mod unfinished;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicI32;
@@ -34,6 +35,7 @@ pub(super) use sampled::Sampled;
 pub(crate) use setup::{Setup, VolatileStore};
 pub(super) use syncs::RecentSyncs;
 pub(crate) use syncs::SyncCounts;
+pub(crate) use unfinished::{UNFINISHED_COMMANDS, unfinished_commands};
 
 /// The revision from which status reports the approach of 2^31. An idle Kubernetes takes over a year for the rest.
 pub(crate) const HIGH_REVISION: i64 = 2_000_000_000;
@@ -93,6 +95,8 @@ pub(crate) struct Figures {
     pub bootstrap_key: Option<String>,
     /// Present for the packaged service on a board with k3s.
     pub k3s: Option<K3sReport>,
+    /// The commands that have not finished on this board.
+    pub unfinished: Vec<crate::finding::Finding>,
     /// Present if `bramble cluster` set the member up.
     pub roster: Option<InstalledRoster>,
     pub moved: Option<MovedBoard>,

@@ -13,6 +13,10 @@ pub fn address(health: &Health) -> Vec<Finding> {
     vec![Finding::new("address-changed", if health.leader.is_some() { Warning } else { Critical }, message).run(command)]
 }
 
+pub fn unfinished_commands(health: &Health) -> Vec<Finding> {
+    health.figures.unfinished.clone()
+}
+
 pub fn k3s(health: &Health) -> Vec<Finding> {
     health.figures.k3s.iter().flat_map(|report| &report.findings).cloned().collect()
 }

@@ -32,6 +32,7 @@ const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[
     protection::corruption,
     protection::corrupt_alarms,
     space::no_space_alarm,
+    boards::unfinished_commands,
     boards::k3s,
     boards::local_clients,
     cluster::members,

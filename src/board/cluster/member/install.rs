@@ -9,7 +9,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
 
-use super::install_plan::{Action, Decision, Folder, InstallFacts, Question};
+use super::install_plan::{Action, Decision, Doubt, Folder, InstallFacts};
 use super::restart::StartedWith;
 use super::settings::MemberSettings;
 use super::{configuration, founding, peer_urls, rejoin, removal, report};
@@ -85,10 +85,10 @@ pub fn install(dir: &Path, options: &InstallArgs) -> Result<()> {
         return Ok(());
     }
     match &decision.1 {
-        Some(Question::FoundEmpty | Question::FoundWithData(_)) => confirm_unless_flag("Found a new cluster?", "--new-cluster")?,
-        Some(Question::GiveUp(problem)) if !options.yes => confirm_unless_flag("Give up this board's store?", "--yes")
+        Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => confirm_unless_flag("Found a new cluster?", "--new-cluster")?,
+        Some(Doubt::GiveUp(problem)) if !options.yes => confirm_unless_flag("Give up this board's store?", "--yes")
             .map_err(|error| error.within(&format!("this board's store {problem}:")).unchanged())?,
-        Some(Question::GiveUp(_)) | None => {}
+        Some(Doubt::GiveUp(_)) | None => {}
     }
     Installer { service, dir, options, facts, record, settings }.act(&decision, others)
 }
@@ -245,7 +245,7 @@ impl Installer<'_> {
             (Action::Found, _) => founding::write_settings(&self.facts.folder.board)?,
             _ => return Ok(()),
         }
-        let kind = if matches!(question, Some(Question::GiveUp(_))) { Aside::Old } else { Aside::Unused };
+        let kind = if matches!(question, Some(Doubt::GiveUp(_))) { Aside::Old } else { Aside::Unused };
         store::move_aside(data_dir, wal_dir, kind)?;
         Ok(())
     }

@@ -52,7 +52,7 @@ pub enum Action {
 
 /// A decision that the operator must confirm.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum Doubt {
     FoundEmpty,
     /// `init` has chosen another board, and this one has so many keys.
     FoundWithData(usize),
@@ -61,7 +61,7 @@ pub enum Question {
 }
 
 /// An action, and its question if it has one.
-pub type Decision = (Action, Option<Question>);
+pub type Decision = (Action, Option<Doubt>);
 
 impl InstallFacts {
     /// The installed folder, if it has this folder's CA or the one that it replaces.
@@ -152,7 +152,7 @@ impl InstallFacts {
                 let board =
                     Board { replaces: if self.has_certificate { Vec::new() } else { board.replaces.clone() }, ..board.clone() };
                 admission_step(roster, &board, &cluster.members)?;
-                Ok((Action::Join(board), value_of(&store).map(Question::GiveUp)))
+                Ok((Action::Join(board), value_of(&store).map(Doubt::GiveUp)))
             }
             Others::Idle => self.found(&store),
             // They may hold a cluster's data. A second cluster with the same certificates would mislead its clients.
@@ -188,7 +188,7 @@ impl InstallFacts {
         let board = &self.folder.board;
         let single = store.intact().filter(|store| store.is_alone() && store.usage.is_some());
         if let Some(store) = single.filter(|store| store.keys > 0) {
-            return Ok((Action::Keep, (!board.is_founder && !self.may_found).then_some(Question::FoundWithData(store.keys))));
+            return Ok((Action::Keep, (!board.is_founder && !self.may_found).then_some(Doubt::FoundWithData(store.keys))));
         }
         if self.is_installed() && !self.may_found {
             return Err(failure("this board has lost its store, and no other board in this folder runs the cluster").remedy(
@@ -204,11 +204,10 @@ impl InstallFacts {
                 .remedy("install or start the first board first, or the one that has the data"));
         }
         match value_of(store) {
-            Some(problem) if single.is_none() => Ok((Action::Found, Some(Question::GiveUp(problem)))),
-            _ => Ok((
-                if single.is_some() { Action::Keep } else { Action::Found },
-                (!self.may_found).then_some(Question::FoundEmpty),
-            )),
+            Some(problem) if single.is_none() => Ok((Action::Found, Some(Doubt::GiveUp(problem)))),
+            _ => {
+                Ok((if single.is_some() { Action::Keep } else { Action::Found }, (!self.may_found).then_some(Doubt::FoundEmpty)))
+            }
         }
     }
 }
@@ -299,7 +298,7 @@ mod tests {
         ] {
             let (action, question) = decide(false, &members[..2], store).unwrap();
             assert!(matches!(action, Action::Join(_)), "{case}");
-            assert_eq!(matches!(question, Some(Question::GiveUp(_))), asks, "{case}");
+            assert_eq!(matches!(question, Some(Doubt::GiveUp(_))), asks, "{case}");
         }
     }
 }

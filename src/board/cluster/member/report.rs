@@ -1,6 +1,6 @@
 //! Tells the operator the plan of `install`, and the state of the cluster after it or `rejoin`.
 
-use super::install_plan::{Action, Decision, Question};
+use super::install_plan::{Action, Decision, Doubt};
 use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::remote::probe::{self, Target};
 use crate::config::Tls;
@@ -38,14 +38,14 @@ pub fn plan((action, question): &Decision, name: &str, remove: &[String]) {
     let instead =
         format!("If the cluster already exists, start its other boards instead, and run `bramble cluster replace {name} --ssh`.");
     match question {
-        Some(Question::FoundEmpty) => println_lossy!(
+        Some(Doubt::FoundEmpty) => println_lossy!(
             "No board in this folder runs a cluster, and this one has no keys. If you have a backup, first run `sudo bramble \
              restore`.\n{instead}"
         ),
-        Some(Question::FoundWithData(keys)) => {
+        Some(Doubt::FoundWithData(keys)) => {
             println_lossy!("No board in this folder runs a cluster, so this one would found it with its {keys} keys.\n{instead}")
         }
-        Some(Question::GiveUp(problem)) => println_escaped!(
+        Some(Doubt::GiveUp(problem)) => println_escaped!(
             "This board's store {problem}. To make that the cluster's data instead, run `sudo systemctl stop bramble` on the other \
              boards, install here again, and run `sudo bramble cluster rejoin {name}` on those."
         ),

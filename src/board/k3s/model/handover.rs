@@ -13,7 +13,7 @@ use crate::terminal::{Result, failure};
 const FORMAT_VERSION: u32 = 1;
 
 /// How far a board has come. `docs/internals/administration.md` has the diagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
     /// k3s has its embedded etcd, and there is no record.
@@ -46,6 +46,18 @@ pub enum Stage {
     /// k3s may be running on etcd.
     Releasing,
     Released,
+}
+
+impl Stage {
+    /// Whether Bramble's member runs at this stage, and k3s is going to use it.
+    pub fn runs_bramble(self) -> bool {
+        matches!(self, Stage::Installed | Stage::Started | Stage::Serving | Stage::Bramble)
+    }
+
+    /// Whether a return to etcd has come too far to be turned around.
+    pub fn is_returning(self) -> bool {
+        matches!(self, Stage::Reverting | Stage::Reverted | Stage::Releasing | Stage::Released)
+    }
 }
 
 /// The end of a stopped member's log. The highest term and index hold every acknowledged write (Raft paper §5.4.1).
@@ -142,6 +154,10 @@ impl Handover {
 /// The sentence for the status of a board that has a record.
 pub const UNFINISHED: &str = "A change of the k3s servers' datastore has not finished, and k3s may be held down until it has: unless it \
                               still runs, repeat it on any machine that reaches all boards.";
+
+/// The remedy for an owner who cannot reach all boards.
+pub const IF_LOST: &str =
+    "If a board or its card is lost, see \"A board dies meanwhile\" in /usr/share/doc/bramble/docs/migration.md";
 
 /// Stops k3s, and keeps it from starting, also after a reboot.
 pub fn hold() -> Result<()> {

@@ -1,22 +1,15 @@
 //! Shows the state of this board's k3s: to the server for its status page, and to the owner.
 
-use std::fs::{self, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
-
-use tempfile::NamedTempFile;
-
 use super::facts::{K3sFacts, carried_files};
 use super::handover::{Handover, UNFINISHED};
 use super::installation::{Installation, Role};
 use super::record::K3sRecord;
 use super::state::{self, CONTINUE, RESTART, SHOW_INSTALLER, SWITCH, State};
 use super::token::Fit;
+use crate::board::machine::folder;
 use crate::board::machine::service::Service;
 use crate::finding::Finding;
 use crate::finding::Severity::Warning;
-use crate::pending_file::parent;
 use crate::server::K3sReport;
 use crate::terminal::{CommandError, Result, failure};
 
@@ -90,22 +83,9 @@ impl Assessment {
 
 /// Gives the server a new report, and returns it. A failure leaves the server without one.
 pub fn publish() -> Option<K3sReport> {
-    let path = Path::new(K3sReport::PATH);
     let report = Assessment::take().ok().filter(Assessment::is_of_interest).map(|assessment| assessment.report);
-    let write = |report: &K3sReport| -> io::Result<()> {
-        let mut file = NamedTempFile::new_in(parent(path))?;
-        file.write_all(&serde_json::to_vec(report)?)?;
-        file.as_file().set_permissions(Permissions::from_mode(0o644))?;
-        Ok(file.persist(path).map(drop)?)
-    };
-    let is_published = match &report {
-        Some(_) if report == K3sReport::read() => true,
-        Some(report) => write(report).is_ok(),
-        None => false,
-    };
-    if !is_published {
-        // The file may not exist, or this user may not be root.
-        _ = fs::remove_file(path);
+    if report != K3sReport::read() {
+        folder::publish(K3sReport::PATH, report.as_ref());
     }
     report
 }

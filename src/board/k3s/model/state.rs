@@ -89,19 +89,22 @@ impl State {
 /// The state, and what the owner should do about it.
 pub fn assess(facts: &K3sFacts) -> K3sReport {
     let state = State::of(facts);
-    // In any other state, more has happened since the interruption, and repeating the command is not the cure.
-    let can_resume = matches!(state, State::New | State::Switched) || state == State::NotSwitched && facts.is_installed();
-    let findings = match facts.unfinished.filter(|_| can_resume) {
-        Some(command) => {
+    let findings = match facts.unfinished {
+        Some(command) if can_resume(facts) => {
             let message = "A change of k3s's datastore has not finished: unless it still runs, repeat it.";
             vec![finding("switch-unfinished", message, command.line())]
         }
-        None if state == State::Switched => {
+        _ if state == State::Switched => {
             [second_server(facts), activity(facts), single_endpoint(facts), improvement(facts)].into_iter().flatten().collect()
         }
-        None => next_step(state, facts).into_iter().collect(),
+        _ => next_step(state, facts).into_iter().collect(),
     };
     K3sReport { state: state.name().into(), summary: summary(state, facts), findings }
+}
+
+/// Whether repeating an interrupted command is the cure. In any other state, more has happened since the interruption.
+pub fn can_resume(facts: &K3sFacts) -> bool {
+    matches!((State::of(facts), facts.is_installed()), (State::New | State::Switched, _) | (State::NotSwitched, true))
 }
 
 /// Why k3s cannot be made to fit the store, and the remedy. `None` if a command can do that.

@@ -9,15 +9,12 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use super::protocol::{Report, Step};
-use crate::board::k3s::model::handover::Stage;
+use crate::board::k3s::model::handover::{IF_LOST, Stage};
 use crate::board::k3s::model::journal::Direction;
 use crate::terminal::{Result, failure};
 
 /// The number of servers that a switch takes.
 pub const SERVERS: RangeInclusive<usize> = 2..=5;
-
-const IF_LOST: &str =
-    "If a board or its card is lost, see \"A board dies meanwhile\" in /usr/share/doc/bramble/docs/migration.md";
 
 /// A step, and the indexes of the boards that take it at the same time.
 pub type Round = (Step, Vec<usize>);
@@ -34,13 +31,13 @@ pub fn check(names: &[&str], reports: &[Report], goal: Direction) -> Result<()> 
             );
         }
     }
-    let is_on_etcd = |stage| matches!(stage, Stage::Etcd | Stage::Prepared) || stage >= Stage::Reverting;
+    let is_on_etcd = |stage: Stage| matches!(stage, Stage::Etcd | Stage::Prepared) || stage.is_returning();
     if let Some(&at) = boards.at(&[Stage::Etcd]).first().filter(|_| !reports.iter().all(|report| is_on_etcd(report.record.stage)))
     {
         return Err(failure(format!("{} has no record of the other boards' switch", names[at])).remedy(IF_LOST));
     }
     if boards.any(&[Stage::Bramble])
-        && reports.iter().any(|report| !(Stage::Installed..=Stage::Paused).contains(&report.record.stage))
+        && !reports.iter().all(|report| report.record.stage.runs_bramble() || report.record.stage == Stage::Paused)
     {
         return Err(failure("some of these boards run a Bramble cluster that the others are not part of"));
     }
@@ -106,7 +103,7 @@ fn check_members(names: &[&str], reports: &[Report]) -> Result<()> {
 
 /// Whether a return to etcd has come too far to be turned around.
 pub fn is_returning(reports: &[Report]) -> bool {
-    reports.iter().any(|report| report.record.stage >= Stage::Reverting)
+    reports.iter().any(|report| report.record.stage.is_returning())
 }
 
 /// The next round towards `goal`, or `None` at the end. A return to etcd that [`is_returning`] is completed, whatever the goal.

@@ -86,6 +86,12 @@ impl Service {
         Ok(Service { lock: Some(lock), ..Service::read(|name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name))? })
     }
 
+    /// Like [`Service::inspect`], for a command that replaces the settings, which may therefore be invalid. Of `config`, only the
+    /// directories are the service's.
+    pub fn inspect_directories() -> Result<Service> {
+        Service::read(|name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name))
+    }
+
     fn read(is_parsed: fn(&str) -> bool) -> Result<Service> {
         let found = Unit::query()?;
         if found.has_flags() {
