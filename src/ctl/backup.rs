@@ -5,8 +5,7 @@ use argh::{ArgsInfo, FromArgs};
 use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
-use super::output::Format;
-use super::session::check_is_local;
+use super::session::invocation;
 use crate::board::backup::{self, BackupArgs};
 use crate::config::lossless;
 use crate::terminal::Consent;
@@ -47,14 +46,12 @@ pub struct Backup {
 
 impl Run for Backup {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        if Format::requested(line)? != Format::Simple {
-            return Err(Exit::bad_feature("backup supports only --write-out=simple"));
-        }
         let Backup { destination, recipient, no_encryption, off, dry_run, yes, refresh_files, save_stopped } = self;
-        let request = BackupArgs { destination, recipient, no_encryption, off, consent: Consent { dry_run, yes } };
+        let invocation = invocation("backup", line, Consent { dry_run, yes })?;
+        let request = BackupArgs { destination, recipient, no_encryption, off, invocation };
         let is_alone = !request.has_new_settings() && !off && !dry_run;
         match (refresh_files, save_stopped) {
-            (false, None) => check_is_local(line).and_then(|()| Ok(request.run()?)),
+            (false, None) => Ok(request.run()?),
             (true, None) if is_alone => Ok(backup::follow_change()?),
             (false, Some(dir)) if is_alone => Ok(backup::save_stopped(&lossless::path(&dir))?),
             _ => Err(Exit::bad_args("--refresh-files and --save-stopped take no other arguments")),

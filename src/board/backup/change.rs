@@ -102,7 +102,7 @@ impl Change {
         println_escaped!("Scheduled backups now go to {destination}.");
         let config =
             Unit::query().and_then(|unit| unit.environment()).ok().and_then(|variables| server_config(&[], &variables).ok());
-        report_log(destination, config.and_then(|config| config.backups?.log_interval));
+        println_lossy!("{}", describe_log(destination, config.and_then(|config| config.backups?.log_interval)).join("\n"));
         carried::report(&service.config.dirs());
         match self.is_encrypted {
             true => println_lossy!("They are encrypted. Keep the secret key off this board: no restore works without it."),
@@ -112,16 +112,16 @@ impl Change {
     }
 }
 
-/// Prints how often changes go to `destination`, and what that costs.
-pub fn report_log(destination: &Destination, interval: Option<Duration>) {
-    let Some(interval) = interval else { return println_lossy!("Changes between two backups are not sent.") };
+/// Says how often changes go to `destination`, and what that costs.
+pub fn describe_log(destination: &Destination, interval: Option<Duration>) -> Vec<String> {
+    let Some(interval) = interval else { return vec!["Changes between two backups are not sent.".into()] };
     let count = requests_per_month(interval);
     let cost = match destination {
         Destination::Directory(_) => format!("{count} write requests per month"),
         Destination::Bucket(_) => format!("{count} PUT requests per month, and as many DELETE requests"),
     };
-    println_lossy!("Changes are sent every {interval:?}: at most {cost}.");
-    println_lossy!("ETCD_BACKUP_LOG_INTERVAL in /etc/default/bramble overrides that interval.");
+    let setting = "ETCD_BACKUP_LOG_INTERVAL in /etc/default/bramble overrides that interval.";
+    vec![format!("Changes are sent every {interval:?}: at most {cost}."), setting.into()]
 }
 
 /// Warns if one failed disk or card would lose both the backups in `destination` and the store in `data_dir`.

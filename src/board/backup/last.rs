@@ -10,6 +10,7 @@ use crate::backup::{
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::Service;
 use crate::board::machine::store::Store;
+use crate::board::operation::{self, Kind};
 use crate::host::system_time;
 use crate::server::offline::StoppedMember;
 use crate::terminal::progress::with_progress;
@@ -18,7 +19,9 @@ use crate::terminal::{Result, failure};
 /// Saves the stopped service's store in `dir`, under the name of its next default backup. Success means that the store may be
 /// deleted: it is saved in full, or has never been used.
 pub fn save_stopped(dir: &Path) -> Result<()> {
-    let service = Service::open("backup")?;
+    // No unfinished command may keep the package from saving the store.
+    let _lock = operation::lock(Kind::Backup)?;
+    let service = Service::inspect()?;
     let config = &service.config;
     let dirs = config.dirs();
     if Store::inspect(config)?.intact().is_some_and(|store| store.usage.is_none()) {

@@ -27,9 +27,12 @@ use std::path::Path;
 
 use super::machine::paths::DEFAULT_BACKUP_DIR;
 use super::machine::service::Service;
+use super::operation::pending::is_on_trial;
+use super::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::backup::{Destination, Recipient, check_recipients};
 use crate::config::lossless;
-use crate::terminal::{Consent, Result, failure, misuse};
+use crate::escape::shell_argument;
+use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 use change::{Change, back_up};
 
 pub use carried::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD, follow_change, refresh_or_warn};
@@ -44,23 +47,33 @@ pub struct BackupArgs {
     pub recipient: Vec<String>,
     pub no_encryption: bool,
     pub off: bool,
-    pub consent: Consent,
+    pub invocation: Invocation,
 }
 
 impl BackupArgs {
     /// Runs the command.
     pub fn run(&self) -> Result<()> {
-        self.check_arguments()?;
-        let service = open_running(self.consent)?;
-        if self.off || self.has_new_settings() {
-            return self.change(&service);
-        }
-        let destination = current_destination(&service)?;
-        if self.consent.dry_run {
-            println_escaped!("Plan: take a backup in {destination}.");
-            return self.consent.is_given_to(&[]).map(drop);
-        }
-        back_up_now(&service)
+        self.check_arguments().map_err(CommandError::unchanged)?;
+        let is_change = self.off || self.has_new_settings();
+        operation::run(Kind::Backup, is_change.then(|| self.command()), &self.invocation, |operation| {
+            let service = running_service(operation)?;
+            if is_change {
+                return self.change(&service, operation);
+            }
+            let line = format!("Plan: take a backup in {}.", current_destination(&service)?);
+            let plan = if operation.consent.dry_run { Plan::new(line) } else { Plan::default() };
+            if operation.agree(&plan)? { back_up_now(&service) } else { Ok(()) }
+        })
+    }
+
+    /// The command line, for any working directory.
+    fn command(&self) -> String {
+        let mut words = vec!["sudo bramble backup".to_owned()];
+        words.extend(self.destination.iter().map(|text| location_word(text)));
+        words.extend(self.recipient.iter().map(|key| format!("--recipient {}", shell_argument(key))));
+        words.extend(self.no_encryption.then(|| "--no-encryption".to_owned()));
+        words.extend(self.off.then(|| "--off".to_owned()));
+        words.join(" ")
     }
 
     /// Whether the arguments name a destination, or change the encryption.
@@ -85,7 +98,7 @@ impl BackupArgs {
         recipients.and_then(|recipients| check_recipients(&recipients)).map_err(|why| misuse(format!("--recipient: {why}")))
     }
 
-    fn change(&self, service: &Service) -> Result<()> {
+    fn change(&self, service: &Service, operation: &Operation) -> Result<()> {
         // Encryption ends only on request, so it also outlasts --off.
         let recipients = match &self.recipient[..] {
             [] if !self.no_encryption => service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default().to_owned(),
@@ -99,13 +112,16 @@ impl BackupArgs {
             None if self.off => Change::new(service, None, &recipients)?,
             None => Change::new(service, Some(current_destination(service)?), &recipients)?,
         };
-        let plan = change.plan(service)?;
+        let activation = change.plan(service)?;
         let action = change.destination.as_ref().map_or("turn backups off".into(), |place| format!("send backups to {place}"));
-        println_escaped!("Plan: {action}, {} a restart.", if plan.restarts { "with" } else { "without" });
-        if let Some(destination) = change.destination.as_ref().filter(|_| self.consent.dry_run) {
-            change::report_log(destination, plan::log_interval(destination));
+        let mut plan = Plan::new(format!("Plan: {action}, {} a restart.", if activation.restarts { "with" } else { "without" }));
+        if operation.consent.dry_run
+            && let Some(destination) = &change.destination
+        {
+            plan.lines.extend(change::describe_log(destination, plan::log_interval(destination)));
         }
-        if self.consent.is_given_to(&plan.risks)? { change.apply(service, &plan) } else { Ok(()) }
+        plan.risks.clone_from(&activation.risks);
+        if operation.agree(&plan)? { change.apply(service, &activation) } else { Ok(()) }
     }
 }
 
@@ -140,14 +156,13 @@ pub fn environment(service: &Service) -> Vec<(String, String)> {
     variables
 }
 
-/// Opens the running service, after ending the trial of an interrupted run.
-fn open_running(consent: Consent) -> Result<Service> {
+/// Inspects the running service, after ending the trial of an interrupted run.
+fn running_service(operation: &Operation) -> Result<Service> {
     // Trial settings may be invalid.
-    let service = Service::open("backup").or_else(|_| Service::open_to_reconfigure("backup"))?;
-    if settings::is_on_trial() {
-        println_lossy!("Discarding the trial settings of an interrupted run.");
-        if !consent.dry_run {
-            consent.is_given_to(service.quorum_risk().as_slice())?;
+    let service = Service::inspect().or_else(|_| Service::inspect_directories())?;
+    if is_on_trial() {
+        let risks = Vec::from_iter(service.quorum_risk());
+        if operation.agree(&Plan { risks, ..Plan::new("Discarding the trial settings of an interrupted run.") })? {
             settings::revert(&service)?;
         }
     } else if !service.found.is_running() {
@@ -155,8 +170,7 @@ fn open_running(consent: Consent) -> Result<Service> {
             failure("bramble.service takes the backups, and it is not running").remedy("run `sudo systemctl start bramble`")
         );
     }
-    drop(service);
-    Service::open("backup")
+    Service::inspect()
 }
 
 fn current_destination(service: &Service) -> Result<Destination> {

@@ -13,6 +13,7 @@ use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{BACKUP_DROP_IN, BACKUP_VARIABLES, TRIAL_DROP_IN, TRIAL_VARIABLES};
 use crate::board::machine::service::{Restart, Service};
+use crate::board::operation::pending::is_on_trial;
 use crate::host::crc32c::crc32c;
 use crate::pending_file::parent;
 use crate::terminal::{CommandError, Result, failure};
@@ -123,11 +124,6 @@ impl BackupSettings {
     fn drop_in(&self, place: &SettingsFiles) -> String {
         format!("{NOTICE}\n[Service]\nEnvironmentFile=-{}\n{}", place.variables, self.directives)
     }
-}
-
-/// Whether an interrupted run has left its trial settings.
-pub fn is_on_trial() -> bool {
-    Path::new(TRIAL.variables).exists()
 }
 
 /// Whether there are trial settings, and no others.

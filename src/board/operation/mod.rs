@@ -21,7 +21,10 @@ use super::k3s::model::report;
 use super::machine::folder;
 use super::machine::service::Unit;
 use super::remote::membership::resolve;
+use crate::backup::Destination;
 use crate::client::{Address, Endpoint};
+use crate::config::lossless;
+use crate::escape::{shell_argument, shell_word};
 use crate::net::local::is_local;
 use crate::terminal::{CommandError, Consent, Plan, Result, failure, misuse};
 
@@ -99,6 +102,12 @@ impl Operation {
         }
         Ok(true)
     }
+}
+
+/// A URL or a path from the command line, as a shell word for any working directory.
+pub fn location_word(text: &str) -> String {
+    let path = lossless::path(text);
+    if Destination::is_url(text) { shell_argument(text) } else { shell_word(&std::path::absolute(&path).unwrap_or(path)) }
 }
 
 /// Excludes a second command until the result is dropped. It needs root.
