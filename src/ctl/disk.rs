@@ -5,9 +5,8 @@ use argh::{ArgsInfo, FromArgs};
 use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
-use super::output::Format;
+use super::session::invocation;
 use crate::board::disk::{DiskArgs, Keep, show_location};
-use crate::config::lossless;
 use crate::terminal::Consent;
 
 /// Move this board's store to another disk, or adopt the store that is there. Run it as root.
@@ -33,12 +32,9 @@ pub struct Disk {
 
 impl Run for Disk {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        if Format::requested(line)? != Format::Simple {
-            return Err(Exit::bad_feature("disk supports only --write-out=simple"));
-        }
-        let consent = Consent { dry_run: self.dry_run, yes: self.yes };
+        let invocation = invocation("disk", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
         match &self.dir[..] {
-            [dir] => Ok(DiskArgs { dir: lossless::path(dir), keep: self.keep, consent }.run()?),
+            [dir] => Ok(DiskArgs { dir: dir.clone(), keep: self.keep, invocation }.run()?),
             [] if self.keep.is_none() && !self.yes && !self.dry_run => Ok(show_location()?),
             _ => Err(Exit::bad_args("name one directory, as in `sudo bramble disk /mnt/ssd`")),
         }

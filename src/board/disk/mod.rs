@@ -10,20 +10,20 @@ mod place;
 mod plan;
 mod steps;
 
-use std::path::PathBuf;
-
 use super::backup::{installed_destination, resume_on_new_card, warn_of_shared_device};
 use super::k3s::model::report::print_step_after_replacement;
+use super::machine::folder;
 use super::machine::service::Service;
 use super::machine::store::Store;
+use super::operation::{self, Invocation, Kind, Operation, location_word};
 use super::restore::{Files, Incoming};
 use crate::backup::{Attachments, Staging};
+use crate::config::lossless;
 use crate::data_dir::DataDir;
-use crate::escape::shell_word;
 use crate::host::volatility;
 use crate::pending_file::parent;
 use crate::server::offline::check_stopped;
-use crate::terminal::{Consent, Result, failure};
+use crate::terminal::{Plan, Result, failure};
 use plan::{DiskAction, Refusal};
 
 pub use place::Place;
@@ -41,22 +41,31 @@ pub fn show_location() -> Result<()> {
 
 /// The arguments of the command.
 pub struct DiskArgs {
-    pub dir: PathBuf,
+    pub dir: String,
     pub keep: Option<Keep>,
-    pub consent: Consent,
+    pub invocation: Invocation,
 }
 
 impl DiskArgs {
     /// Runs the command.
     pub fn run(&self) -> Result<()> {
-        let service = Service::open("disk")?;
+        operation::run(Kind::Disk, Some(self.command()), &self.invocation, |operation| self.change(operation))
+    }
+
+    /// The command line, for any working directory. It leaves the choice of a store to that run, because either may change.
+    fn command(&self) -> String {
+        format!("sudo bramble disk {}", location_word(&self.dir))
+    }
+
+    fn change(&self, operation: &Operation) -> Result<()> {
+        let service = Service::inspect()?;
         service.check_uses_variables()?;
         if service.config.wal_dir.is_some() || service.config.dirs().wal.is_symlink() {
             return Err(failure("the WAL is in a separate directory, and `bramble disk` moves only a whole store"));
         }
-        let place = Place::resolve(&self.dir)?;
+        let place = Place::resolve(&lossless::path(&self.dir))?;
         if place.is(&service.config.data_dir) {
-            return self.stay(&service);
+            return stay(&service, operation);
         }
         Staging::check_replaceable(&place.dir)?;
         let present = Store::inspect(&service.config)?;
@@ -68,10 +77,10 @@ impl DiskArgs {
             DiskAction::Adopt | DiskAction::AdoptInstead => files_of(&service, &DataDir::at(&place.found), &disk)?,
             DiskAction::Move | DiskAction::AwaitRestore => Files::default(),
         };
-        report(step, &place);
-        files.report();
-        place.warn_unless_in_fstab()?;
-        if self.consent.is_given_to(&risks(&service, &place, step))? {
+        let mut plan = Plan { risks: risks(&service, &place, step), ..Plan::new(headline(step, &place)) };
+        files.describe(&mut plan);
+        plan.lines.extend(place.fstab_warning()?);
+        if operation.agree(&plan)? {
             self.switch(&service, &place, step, &disk, &files)?;
             finish(&service, &place, step, &disk, &files)?;
         }
@@ -79,7 +88,7 @@ impl DiskArgs {
     }
 
     fn decide(&self, present: &Store, disk: &Store) -> Result<DiskAction> {
-        let command = format!("sudo bramble disk {}", shell_word(&self.dir));
+        let command = self.command();
         plan::decide(present, disk, self.keep).map_err(|refusal| match refusal {
             Refusal::BothHoldData => failure("both stores have been used").remedy(format!(
                 "Choose one, and the other is moved aside: `{command} --keep disk` or `{command} --keep present`"
@@ -118,22 +127,32 @@ impl DiskArgs {
         }
         steps::commit(place, service, &present)
     }
+}
 
-    /// Serves from the data directory that the service already has.
-    fn stay(&self, service: &Service) -> Result<()> {
-        let data_dir = &service.config.data_dir;
-        println_escaped!("The service already keeps its store in {}.", data_dir.display());
-        let is_served = service.found.is_running() && check_stopped(data_dir).is_err();
-        if is_served || !self.consent.is_given_to(&[])? {
-            return Ok(());
-        }
-        if service.found.is_running() {
-            return Err(
-                failure("a mount hides the store that is being served").remedy("Mount that disk below /mnt instead, and name it")
+/// Serves from the data directory that the service already has.
+fn stay(service: &Service, operation: &Operation) -> Result<()> {
+    let dirs = service.config.dirs();
+    if !dirs.member.exists() && dirs.moved_link().is_symlink() {
+        let plan = Plan { risks: vec!["the service gives up the store on the other disk".into()], ..Plan::default() };
+        if operation.agree(&plan)? {
+            folder::remove(&dirs.moved_link())?;
+            println_lossy!(
+                "The move has kept the old store in a directory named *.old-N, which `restore` accepts like a backup."
             );
+            start(service, &Store::Missing)?;
         }
-        start(service, &Store::inspect(&service.config)?).map(drop)
+        return Ok(());
     }
+    println_escaped!("The service already keeps its store in {}.", dirs.root.display());
+    if service.found.is_running() && check_stopped(&dirs.root).is_ok() {
+        return Err(
+            failure("a mount hides the store that is being served").remedy("Mount that disk below /mnt instead, and name it")
+        );
+    }
+    if !service.found.is_running() && operation.agree(&Plan::default())? {
+        start(service, &Store::inspect(&service.config)?)?;
+    }
+    Ok(())
 }
 
 /// The files beside an adopted store that the board lacks.
@@ -158,13 +177,13 @@ fn describe(store: &Store) -> String {
     }
 }
 
-fn report(step: DiskAction, place: &Place) {
+fn headline(step: DiskAction, place: &Place) -> String {
     let action = match step {
         DiskAction::Move => "Moving the present store to",
         DiskAction::Adopt | DiskAction::AdoptInstead => "Adopting the store in",
         DiskAction::AwaitRestore => "Changing the data directory to",
     };
-    println_escaped!("{action} {}. The service stops meanwhile, and no store is deleted.", place.dir.display());
+    format!("{action} {}. The service stops meanwhile, and no store is deleted.", place.dir.display())
 }
 
 /// The consequences to which the operator must agree.

@@ -54,17 +54,12 @@ impl Place {
         inode(other).is_some_and(|other| inode(&self.found) == Some(other))
     }
 
-    /// Warns if a reboot may not mount the disk.
-    pub fn warn_unless_in_fstab(&self) -> Result<()> {
-        if let Some(Mount { point, .. }) = &self.mount
-            && Mounts::configured()?.holding(point).is_none_or(|configured| configured.point != *point)
-        {
-            println_escaped!(
-                "Warning: /etc/fstab does not list {}. After a reboot, the service waits until it is mounted.",
-                point.display()
-            );
-        }
-        Ok(())
+    /// The warning if a reboot may not mount the disk.
+    pub fn fstab_warning(&self) -> Result<Option<String>> {
+        let Some(Mount { point, .. }) = &self.mount else { return Ok(None) };
+        let is_missing = Mounts::configured()?.holding(point).is_none_or(|configured| configured.point != *point);
+        let consequence = "After a reboot, the service waits until it is mounted";
+        Ok(is_missing.then(|| format!("Warning: /etc/fstab does not list {}. {consequence}.", point.display())))
     }
 
     /// Creates the directory, and moves a store from the top of the disk into it.

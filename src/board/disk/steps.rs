@@ -49,7 +49,7 @@ pub fn commit(place: &Place, service: &Service, present: &Store) -> Result<()> {
         store::block_empty_start(&service.config.data_dir)?;
         let link = service.config.dirs().moved_link();
         folder::remove_unsynced(&link)?;
-        // The link only improves the advice of `bramble status`.
+        // The link tells the status and the other commands where the store is. A full disk must not end the move.
         _ = std::os::unix::fs::symlink(&place.dir, link);
         move_aside(&service.config.data_dir, present)?;
     }

@@ -20,7 +20,7 @@ use crate::board::machine::service::tuning::{METRICS, Tuning};
 use crate::error::Fault;
 use crate::pending_file::{parent, sync_dir};
 use crate::server::Bootstrap;
-use crate::terminal::{Result, failure};
+use crate::terminal::{Plan, Result, failure};
 
 /// The way in which an attached file is restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -157,31 +157,31 @@ impl Files {
         K3sRecord::find(&self.k3s_files)
     }
 
-    /// Prints what [`Files::put_back`] would do.
-    pub fn report(&self) {
+    /// Says what [`Files::put_back`] would do.
+    pub fn describe(&self, plan: &mut Plan) {
         for (file, action) in &self.files {
             let path = file.path().display();
             match action {
-                FileAction::Create => println_escaped!("Putting back: {path}"),
+                FileAction::Create => plan.say(format!("Putting back: {path}")),
                 FileAction::Replace => {
-                    println_escaped!("Putting back: {path}, and keeping the present one as *.{KEPT_EXTENSION}N")
+                    plan.say(format!("Putting back: {path}, and keeping the present one as *.{KEPT_EXTENSION}N"))
                 }
-                FileAction::Extract => println_escaped!("Saving for you to put back: {OTHER_FILES}{path}"),
+                FileAction::Extract => plan.say(format!("Saving for you to put back: {OTHER_FILES}{path}")),
             }
         }
         for dir in &self.outdated {
-            println_escaped!("Renaming to *.{KEPT_EXTENSION}N, so that k3s recreates it from the store: {}", dir.display());
+            plan.say(format!("Renaming to *.{KEPT_EXTENSION}N, so that k3s recreates it from the store: {}", dir.display()));
         }
         if let Some(tuning) = &self.tuning {
             let flags =
                 [(tuning.tls, " --tls"), (tuning.low_wear, " --low-wear")].map(|(is_on, flag)| if is_on { flag } else { "" });
-            println_lossy!("Putting back: the service's settings from `switch{}`", flags.concat());
+            plan.say(format!("Putting back: the service's settings from `switch{}`", flags.concat()));
         }
         if self.lacks_token {
-            println_lossy!(
+            plan.say(format!(
                 "Warning: k3s's token is missing or does not fit this state, so k3s will not start on it. Afterwards, copy the token \
                  of that time to {TOKEN}, from another server or another backup."
-            );
+            ));
         }
     }
 

@@ -32,7 +32,7 @@ use super::backup::Resumption;
 use super::machine::service::Service;
 use crate::backup::{BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
 use crate::terminal::progress::with_progress;
-use crate::terminal::{Consent, Result, confirm, misuse};
+use crate::terminal::{Consent, Plan, Result, confirm, misuse};
 use candidate::Candidate;
 use journal::LastRestore;
 use present::Present;
@@ -107,6 +107,8 @@ fn plan_files(candidate: &Candidate, request: &RestoreArgs, service: &Service) -
     let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
     let state = Incoming { carried: &backup.attachments, bootstrap: bootstrap.as_ref(), is_same_node };
     let files = if request.no_files { Files::without_files(service, state) } else { Files::plan(service, state)? };
-    files.report();
+    let mut plan = Plan::default();
+    files.describe(&mut plan);
+    plan.print();
     Ok(files)
 }

@@ -26,7 +26,7 @@ use crate::go::format_bytes;
 use crate::host::volatility;
 use crate::migrate::{self, History};
 use crate::pending_file::parent;
-use crate::terminal::Result;
+use crate::terminal::{Plan, Result};
 
 /// A switch that has been checked, but not started.
 pub struct Proposal {
@@ -120,7 +120,9 @@ impl Proposal {
         for detail in &self.details {
             println_escaped!("- {detail}");
         }
-        self.files.report();
+        let mut files = Plan::default();
+        self.files.describe(&mut files);
+        files.print();
     }
 
     fn data_dir<'a>(&'a self, node: &'a Node) -> &'a Path {
@@ -160,7 +162,7 @@ impl Proposal {
                     self.risks
                         .push("the disk is mounted within k3s's directory, so k3s's uninstaller would delete the store".into());
                 }
-                place.warn_unless_in_fstab()?;
+                self.details.extend(place.fstab_warning()?);
                 self.place = Some(place);
             }
             Err(error) => self.risks.push(format!(
