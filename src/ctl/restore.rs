@@ -5,8 +5,7 @@ use argh::{ArgsInfo, FromArgs};
 use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
-use super::output::Format;
-use super::session::check_is_local;
+use super::session::invocation;
 use super::snapshot::read_identities;
 use crate::board::restore::{self, RestoreArgs};
 use crate::terminal::Consent;
@@ -50,10 +49,7 @@ pub struct Restore {
 
 impl Run for Restore {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        if Format::requested(line)? != Format::Simple {
-            return Err(Exit::bad_feature("restore supports only --write-out=simple"));
-        }
-        check_is_local(line)?;
+        let invocation = invocation("restore", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
         // A pattern such as `*.db.gz` must not select the oldest file, nor an unset variable the default.
         let source = match &self.source[..] {
             [] => None,
@@ -63,8 +59,7 @@ impl Run for Restore {
         let at =
             self.at.as_deref().map(str::parse).transpose().map_err(|why| Exit::bad_args(format!("--at: {why}")))?.zip(self.at);
         let identities = read_identities(&self.identity)?;
-        let Restore { identity, member, history, no_resume, no_files, dry_run, yes, .. } = self;
-        let consent = Consent { dry_run, yes };
-        Ok(restore::run(&RestoreArgs { source, at, identity, member, history, no_files, no_resume, consent }, identities)?)
+        let Restore { identity, member, history, no_resume, no_files, .. } = self;
+        Ok(restore::run(&RestoreArgs { source, at, identity, member, history, no_files, no_resume, invocation }, identities)?)
     }
 }

@@ -7,11 +7,9 @@ use super::format::Printable;
 use super::output::{Format, Output};
 use super::{Exit, discovery, password};
 use crate::board::operation::Invocation;
-use crate::client::{Address, Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
+use crate::client::{Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
 use crate::config::value::Form;
 use crate::config::{Tls, TlsVersion, lossless};
-use crate::net::local::is_local;
-use crate::net::reach::resolve;
 use crate::terminal::Consent;
 
 /// etcdctl's default request size limit, in bytes.
@@ -159,29 +157,17 @@ pub(crate) fn names_endpoints(line: &CommandLine) -> bool {
     line.is_given("endpoints") || !line.text("discovery-srv").is_empty()
 }
 
-/// Fails if the endpoints are all on other machines, because the command would act on this board instead.
-pub(crate) fn check_is_local(line: &CommandLine) -> Result<(), Exit> {
-    let is_here = |text: &String| match Endpoint::parse(text).address {
-        Address::Unix(_) => true,
-        Address::Tcp(host) => {
-            smol::block_on(resolve(&host)).is_ok_and(|found| found.iter().any(|address| is_local(address.ip())))
-        }
-    };
-    if !line.is_given("endpoints") || line.list("endpoints").iter().any(is_here) {
-        return Ok(());
-    }
-    Err(Exit::bad_args(
-        "this command works on this board's own service, but --endpoints or ETCDCTL_ENDPOINTS names another machine. Run it there, or \
-         omit the endpoints. `bramble snapshot save FILE` backs up a remote member",
-    ))
-}
-
 /// The shared flags of the command `name`, which changes a board.
 pub(crate) fn invocation(name: &str, line: &CommandLine, consent: Consent) -> Result<Invocation, Exit> {
     if Format::requested(line)? != Format::Simple {
         return Err(Exit::bad_feature(format!("{name} supports only --write-out=simple")));
     }
-    Ok(Invocation { consent, endpoints: if line.is_given("endpoints") { line.list("endpoints") } else { Vec::new() } })
+    Ok(Invocation { consent, endpoints: given_endpoints(line) })
+}
+
+/// The endpoints that a flag or a variable names.
+pub(crate) fn given_endpoints(line: &CommandLine) -> Vec<String> {
+    if line.is_given("endpoints") { line.list("endpoints") } else { Vec::new() }
 }
 
 fn options(line: &CommandLine) -> Result<Options, Exit> {

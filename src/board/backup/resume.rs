@@ -13,7 +13,7 @@ use crate::board::machine::mounts::{Mount, Mounts};
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::Service;
 use crate::escape::shell_word;
-use crate::terminal::{CommandError, Result, failure};
+use crate::terminal::{CommandError, Plan, Result, failure};
 
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -52,12 +52,12 @@ impl Resumption {
         }
     }
 
-    /// Prints the plan.
-    pub fn report(&self) {
+    /// Says what [`Resumption::apply`] would do.
+    pub fn describe(&self, plan: &mut Plan) {
         if let Resumption::Possible(change) = self
             && let Some(destination) = &change.destination
         {
-            println_escaped!("Backups will resume to {destination}. If this is only a rehearsal, add --no-resume.");
+            plan.say(format!("Backups will resume to {destination}. If this is only a rehearsal, add --no-resume."));
         }
     }
 

@@ -120,7 +120,7 @@ pub fn lock(kind: Kind) -> Result<File> {
 }
 
 /// Fails if the operator has named only other machines, and so expects the command to act there.
-fn check_target(endpoints: &[String]) -> Result<()> {
+pub fn check_target(endpoints: &[String]) -> Result<()> {
     let is_here = |text: &String| match Endpoint::parse(text).address {
         Address::Unix(_) => true,
         Address::Tcp(host) => resolve(&host).is_ok_and(|found| found.iter().any(|address| is_local(address.ip()))),

@@ -1,10 +1,8 @@
 //! The arguments of `restore`, and the command lines that repeat them.
 
-use std::path::Path;
-
-use crate::backup::{At, Destination, Selection};
-use crate::escape::{shell_argument, shell_word};
-use crate::terminal::Consent;
+use crate::backup::{At, Selection};
+use crate::board::operation::{Invocation, location_word};
+use crate::escape::shell_argument;
 
 /// The arguments of the command.
 #[derive(Clone)]
@@ -19,7 +17,7 @@ pub struct RestoreArgs {
     pub at: Option<(At, String)>,
     pub no_files: bool,
     pub no_resume: bool,
-    pub consent: Consent,
+    pub invocation: Invocation,
 }
 
 impl RestoreArgs {
@@ -35,10 +33,9 @@ impl RestoreArgs {
 
     /// The command line, for any working directory. It asks for confirmation.
     pub(super) fn command(&self) -> String {
-        let path = |text: &str| shell_word(&std::path::absolute(Path::new(text)).unwrap_or_else(|_| text.into()));
         let mut words = vec!["sudo bramble restore".to_owned()];
-        words.extend(self.source.iter().map(|text| if Destination::is_url(text) { shell_argument(text) } else { path(text) }));
-        words.extend(self.identity.iter().map(|file| format!("--identity {}", path(file))));
+        words.extend(self.source.iter().map(|text| location_word(text)));
+        words.extend(self.identity.iter().map(|file| format!("--identity {}", location_word(file))));
         if self.no_files {
             words.push("--no-files".into());
         }

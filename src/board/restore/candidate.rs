@@ -18,7 +18,7 @@ use crate::error::Fault;
 use crate::escape::shell_word;
 use crate::server::{DatedRevision, REVISION_LIMIT_32_BIT};
 use crate::terminal::progress::{with_elapsed, with_progress};
-use crate::terminal::{CommandError, Result, failure};
+use crate::terminal::{CommandError, Plan, Question, Result, failure};
 
 /// The age in the example of `--at`.
 const EXAMPLE_AGE: &str = "10m";
@@ -68,15 +68,14 @@ impl Candidate {
         }
     }
 
-    /// Prints the present state, the chosen one and the losses.
-    pub fn report(&self, present: &Present) {
-        report_present(present);
-        for line in &self.lines {
-            println_escaped!("{line}");
-        }
+    /// Describes the present state, the chosen one and the losses.
+    pub fn describe(&self, present: &Present) -> Plan {
+        let mut plan = Plan::new(describe_present(present));
+        plan.lines.extend_from_slice(&self.lines);
         if !matches!(present, Present::Missing | Present::Salvaged(_)) {
-            println_lossy!("The present store will be moved aside, not deleted.");
+            plan.say("The present store will be moved aside, not deleted.");
         }
+        Plan { question: Question::Always("Stop bramble.service and restore?".into()), ..plan }
     }
 
     fn newest(histories: Histories<'_>, request: &RestoreArgs, service: &Service) -> Result<Option<Candidate>> {
@@ -216,21 +215,20 @@ fn unix_time(time: Option<SystemTime>) -> Option<Duration> {
     time?.duration_since(UNIX_EPOCH).ok()
 }
 
-fn report_present(present: &Present) {
-    match present {
-        Present::Missing => println_lossy!("Present store: none"),
-        Present::Salvaged(_) => println_lossy!("Present store: moved aside by an interrupted restore"),
-        Present::RolledForward { .. } => println_lossy!("Present store: corrupt, but its WAL continues its last backup"),
-        Present::Unreadable(why) => println_escaped!("Present store: unreadable: {why}"),
-        Present::Intact(contents) => println_lossy!("Present store: intact, {}", describe(*contents)),
-        Present::Corrupt { contents, cause, .. } => {
-            println_escaped!("Present store: corrupt, {} can be salvaged: {cause}", describe(*contents));
-        }
-    }
+fn describe_present(present: &Present) -> String {
+    let state = match present {
+        Present::Missing => "none".into(),
+        Present::Salvaged(_) => "moved aside by an interrupted restore".into(),
+        Present::RolledForward { .. } => "corrupt, but its WAL continues its last backup".into(),
+        Present::Unreadable(why) => format!("unreadable: {why}"),
+        Present::Intact(contents) => format!("intact, {}", describe(*contents)),
+        Present::Corrupt { contents, cause, .. } => format!("corrupt, {} can be salvaged: {cause}", describe(*contents)),
+    };
+    format!("Present store: {state}")
 }
 
 fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<()> {
-    report_present(present);
+    println_escaped!("{}", describe_present(present));
     println_lossy!("Nothing to restore: the present store is the newest good state.");
     if service.is_stopped()? {
         println_lossy!("The service is stopped. To start it: sudo systemctl start bramble");
@@ -242,11 +240,10 @@ fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<()>
 }
 
 fn no_backup(destination: &Destination, present: &Present, request: &RestoreArgs) -> CommandError {
-    report_present(present);
+    println_escaped!("{}", describe_present(present));
     let selection =
         Some(request.selection()).filter(|flags| !flags.is_empty()).map_or(String::new(), |flags| format!(" for{flags}"));
     failure(format!("{destination} has no usable scheduled backup{selection}"))
-        .unchanged()
         .remedy("Name the disk or bucket that has them, or one snapshot file, as in: sudo bramble restore /mnt/usb")
 }
 

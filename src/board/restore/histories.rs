@@ -49,7 +49,7 @@ impl Histories<'_> {
             Answer::Ambiguous(options) if options.iter().all(is_replaced) => Ok(Found::Store),
             Answer::Ambiguous(options) => self.ask(options, store.as_ref(), request),
             Answer::None(_) if self.timeline.chains.is_empty() => Ok(self.without_backup(store.as_ref())),
-            Answer::None(why) => Err(failure(format!("cannot restore from {}: {why}", self.timeline.destination)).unchanged()),
+            Answer::None(why) => Err(failure(format!("cannot restore from {}: {why}", self.timeline.destination))),
         }
     }
 
@@ -148,12 +148,12 @@ impl Histories<'_> {
             println_escaped!("     {}", selecting(&end, request).command());
             members.insert(end.member);
         }
-        if !request.consent.can_ask() {
+        if !request.invocation.consent.can_ask() {
             let problem = match members.len() {
                 ..=1 => "several histories could be meant".to_owned(),
                 _ => format!("{} has the backups of {}", self.timeline.destination, Vec::from_iter(members).join(", ")),
             };
-            return Err(failure(problem).unchanged().remedy("Run one of the commands above"));
+            return Err(failure(problem).remedy("Run one of the commands above"));
         }
         match choose(first + options.len())?.checked_sub(first) {
             Some(index) => self.reader.replay(self.timeline, &options[index]).map(found),

@@ -34,10 +34,14 @@ impl LastRestore {
         LastRestore { last: last.unwrap_or_default(), unfinished: last.and(fs::read_to_string(RESTORE_UNFINISHED).ok()) }
     }
 
-    /// Whether a store at `revision` is the result of an interrupted restore from `source`. After a reboot, it may hold new
-    /// writes.
-    pub fn has_restored(&self, source: &Source, request: &RestoreArgs, revision: i64) -> bool {
-        self.unfinished == Some(label(source, request)) && revision >= self.last.revision
+    /// Whether a store at `revision` is the result of the interrupted restore. After a reboot, it may hold new writes.
+    pub fn has_restored(&self, revision: i64) -> bool {
+        self.is_unfinished() && revision >= self.last.revision
+    }
+
+    /// Whether the interrupted restore had the same `source`, and the same words for the state.
+    pub fn resembles(&self, source: &Source, request: &RestoreArgs) -> bool {
+        self.unfinished == Some(label(source, request))
     }
 
     /// Whether the last restore was interrupted or has failed.
@@ -55,8 +59,13 @@ pub fn create() -> Result<()> {
 pub fn begin(source: &Source, request: &RestoreArgs, file: Option<&BackupFile>, revision: i64) -> Result<()> {
     folder::write(Path::new(RESTORE_REVISION), &format!("{revision}\n"))?;
     folder::write(Path::new(RESTORE_BACKUP), file.map_or("", |file| &file.name))?;
-    folder::write(Path::new(RESTORE_COMMAND), &(request.command() + if request.consent.yes { " --yes" } else { "" }))?;
+    folder::write(Path::new(RESTORE_COMMAND), &(request.command() + if request.invocation.consent.yes { " --yes" } else { "" }))?;
     folder::write(Path::new(RESTORE_UNFINISHED), &label(source, request))
+}
+
+/// The command line of the last restore, without `--yes`.
+pub fn last_command() -> String {
+    fs::read_to_string(RESTORE_COMMAND).unwrap_or_default().trim_end_matches(" --yes").to_owned()
 }
 
 /// The scheduled backup that the last restore has chosen.
@@ -72,10 +81,4 @@ fn label(source: &Source, request: &RestoreArgs) -> String {
 pub fn remove_salvage() -> Result<()> {
     folder::remove_unsynced(SALVAGE)?;
     Ok(sync_dir(Path::new(RESTORE_DIR))?)
-}
-
-/// Records that the restored store serves. If a power cut undoes this, the next run merely repeats the start.
-pub fn finish() -> Result<()> {
-    remove_salvage()?;
-    folder::remove_unsynced(RESTORE_UNFINISHED).map(drop)
 }

@@ -28,11 +28,15 @@ mod revision;
 mod source;
 mod text;
 
+use std::fs;
+
 use super::backup::Resumption;
+use super::k3s::model::report;
 use super::machine::service::Service;
-use crate::backup::{BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
+use super::operation::{self, Kind, Operation};
+use crate::backup::{At, BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
 use crate::terminal::progress::with_progress;
-use crate::terminal::{Consent, Plan, Result, confirm, misuse};
+use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 use candidate::Candidate;
 use journal::LastRestore;
 use present::Present;
@@ -44,7 +48,13 @@ pub use files::{Files, Incoming, keep_aside};
 
 /// Runs the command. `identities` are the keys in the request's files.
 pub fn run(request: &RestoreArgs, identities: Identities) -> Result<()> {
-    let mut opened = Service::open("restore")?;
+    operation::run(Kind::Restore, Some(request.command()), &request.invocation, |operation| {
+        restore(request, identities, operation)
+    })
+}
+
+fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation) -> Result<()> {
+    let mut opened = Service::inspect()?;
     let service = &opened;
     service.check_disk_is_mounted()?;
     let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
@@ -64,51 +74,75 @@ pub fn run(request: &RestoreArgs, identities: Identities) -> Result<()> {
     if request.selection().is_empty() {
         present = present.or_rolled_forward(&source, &service.config, reader)?;
     }
-    let Consent { dry_run, yes } = request.consent;
     let resumption = |file: Option<&BackupFile>| match request.no_resume {
         true => Resumption::Settled,
         false => Resumption::plan(service, source.destination().zip(file), reader.identities.recipients()),
     };
-    if matches!(&present, Present::Intact(store) if journal.has_restored(&source, request, store.revision)) {
-        println_lossy!("An interrupted run has already restored the store from {source}. Only the start remains.");
-        return if dry_run { Ok(()) } else { replace::start(service, resumption(journal::restored_file().as_ref())) };
+    let is_same = journal.is_unfinished() && request.command() == journal::last_command();
+    let is_repeated = is_same || journal.resembles(&source, request);
+    match &present {
+        Present::Intact(store) if is_repeated && journal.has_restored(store.revision) => {
+            // An age names a later moment now, and the owner may mean either.
+            if !is_same && matches!(request.moment(), Some(At::Time(_))) {
+                let remedy = format!("First continue it with: {}", journal::last_command());
+                return Err(failure("an earlier restore with the same --at has not finished").remedy(remedy));
+            }
+            let plan =
+                Plan::new(format!("An interrupted run has already restored the store from {source}. Only the start remains."));
+            let resumption = resumption(journal::restored_file().as_ref());
+            return if operation.agree(&plan)? { replace::start(service, resumption) } else { Ok(()) };
+        }
+        Present::Intact(_)
+            if journal.is_unfinished() && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) =>
+        {
+            return keep_present(service, operation);
+        }
+        _ => {}
     }
     match service.check_others_are_down() {
-        Err(refusal) if dry_run => println_escaped!("Note: a real run would refuse, because {refusal}."),
+        Err(refusal) if operation.consent.dry_run => println_escaped!("Note: a real run would refuse, because {refusal}."),
         checked => checked?,
     }
     let Some(candidate) = Candidate::make(&source, timeline, &present, &ledger, request, service, reader)? else {
-        crate::board::k3s::model::report::print_problem();
-        return Ok(());
+        report::print_problem();
+        let ends_interrupted_run = is_repeated || operation.is_resumed && !journal.is_unfinished();
+        return if ends_interrupted_run { keep_present(service, operation) } else { Ok(()) };
     };
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &candidate, &journal);
     let resumption = resumption(candidate.file.as_ref());
-    candidate.report(&present);
-    traces.report(&candidate, &present);
     let files = plan_files(&candidate, request, service)?;
-    resumption.report();
-    if !request.consent.is_given_to(&[])? {
+    let mut plan = candidate.describe(&present);
+    traces.describe(&mut plan, &candidate, &present);
+    files.describe(&mut plan);
+    resumption.describe(&mut plan);
+    if !operation.agree(&plan)? {
         return Ok(());
     }
-    confirm("Stop bramble.service and restore?", yes)?;
     // The answer may have taken long.
-    service.check_others_are_down()?;
+    service.check_others_are_down().map_err(CommandError::unchanged)?;
     replace::replace(service, &source, request, candidate, &files, &traces, reader)?;
     // The state may have brought settings along.
     opened.reread()?;
     replace::start(&opened, resumption)
 }
 
-/// Chooses the files to put back, and reports them.
+/// Ends an interrupted restore with the store that is in place.
+fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
+    if operation.agree(&Plan::new("Plan: end the interrupted restore, and serve the present store."))? {
+        // This removes only an empty directory.
+        _ = fs::remove_dir(service.config.dirs().staging());
+        service.start()?;
+        println_lossy!("Next, check k3s and the backups: sudo bramble status");
+    }
+    Ok(())
+}
+
+/// Chooses the files to put back.
 fn plan_files(candidate: &Candidate, request: &RestoreArgs, service: &Service) -> Result<Files> {
     let Some(Checked { backup, .. }) = &candidate.backup else { return Ok(Files::default()) };
     let is_same_node = candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
     let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
     let state = Incoming { carried: &backup.attachments, bootstrap: bootstrap.as_ref(), is_same_node };
-    let files = if request.no_files { Files::without_files(service, state) } else { Files::plan(service, state)? };
-    let mut plan = Plan::default();
-    files.describe(&mut plan);
-    plan.print();
-    Ok(files)
+    if request.no_files { Ok(Files::without_files(service, state)) } else { Files::plan(service, state) }
 }

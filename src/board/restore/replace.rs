@@ -93,7 +93,7 @@ pub fn start(service: &Service, resumption: Resumption) -> Result<()> {
     resumption.apply(service);
     service.print_rejoin_step();
     print_step_after_replacement(record.as_ref());
-    journal::finish()
+    Ok(())
 }
 
 /// Returns the state to restore, and the revision of the stopped store, which may have had writes since it was inspected.

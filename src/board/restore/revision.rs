@@ -7,6 +7,7 @@ use crate::board::machine::service::Service;
 use crate::data_dir::DataDir;
 use crate::host::unix_time;
 use crate::server::{DatedRevision, REVISION_LIMIT_32_BIT};
+use crate::terminal::Plan;
 
 /// The traces of used revisions, apart from the old store.
 pub struct Traces {
@@ -36,20 +37,20 @@ impl Traces {
         state.after_restore(used, unix_time()).max(self.reserved)
     }
 
-    /// Prints the risks of the new revision, while the operator can still correct the clock.
-    pub fn report(&self, candidate: &Candidate, present: &Present) {
+    /// Adds the risks of the new revision, while the operator can still correct the clock.
+    pub fn describe(&self, plan: &mut Plan, candidate: &Candidate, present: &Present) {
         if candidate.backup.is_some() && candidate.state.age(unix_time()).is_none() {
-            println_lossy!(
+            plan.say(
                 "Warning: the backup's age is unknown, so the revision may rise too little. Check the clock (timedatectl) first, \
-                 or reboot every node afterwards."
+                 or reboot every node afterwards.",
             );
         }
         let revision = self.new_revision(candidate.state, present.contents().map_or(0, |store| store.revision));
         if revision >= REVISION_LIMIT_32_BIT {
-            println_lossy!(
+            plan.say(format!(
                 "Warning: the revision will be about {revision}, which is past 2^31. A 32-bit kube-apiserver 1.31 to 1.36 then \
                  needs --watch-cache=false."
-            );
+            ));
         }
     }
 }

@@ -9,11 +9,12 @@ use crate::backup::{
 };
 use crate::board::backup::readable_destination;
 use crate::board::machine::service::Service;
+use crate::board::operation::check_target;
 use crate::config::value::Form;
 use crate::config::{Config, lossless};
 use crate::ctl::Exit;
 use crate::ctl::flags::{CommandLine, Flag, flag};
-use crate::ctl::session::check_is_local;
+use crate::ctl::session::given_endpoints;
 use crate::error::Fault;
 use crate::escape;
 use crate::terminal::progress::with_progress;
@@ -109,7 +110,7 @@ pub fn destination(place: Option<&str>, line: &CommandLine) -> Result<Destinatio
 }
 
 fn service_backups(line: &CommandLine) -> Result<(Destination, Asker), Exit> {
-    check_is_local(line)?;
+    check_target(&given_endpoints(line))?;
     let unknown = |why: &str| Exit::bad_args(format!("cannot find this board's backups ({why}). Name their directory or URL"));
     if !rustix::process::geteuid().is_root() {
         return Err(unknown("that needs sudo"));

@@ -257,7 +257,7 @@ impl Service {
         if !probe::include_quorum(&others) {
             return Ok(());
         }
-        Err(failure(format!("the cluster still runs with a quorum on {}", probe::names(&others))).unchanged().remedy(
+        Err(failure(format!("the cluster still runs with a quorum on {}", probe::names(&others))).remedy(
             "To give this board that cluster's data, run `sudo bramble cluster rejoin`. To take the whole cluster back in \
              time, first run `sudo systemctl stop bramble` on the other boards",
         ))
