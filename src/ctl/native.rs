@@ -124,8 +124,10 @@ fn normalise<'w>(
             _ => args.extend([name, line.text(flag.name).to_owned()]),
         }
     }
-    // As with etcdctl's `member list`, a command that requires no argument ignores surplus ones.
-    if command.positionals.iter().all(|positional| positional.optionality == Optionality::Optional) {
+    // As with etcdctl's `member list`, a command that requires no argument ignores surplus ones. A command that needs
+    // consent refuses them, because they may name another board than the one that it would change.
+    let needs_consent = flags(command).any(|flag| flag.name == "yes");
+    if !needs_consent && command.positionals.iter().all(|positional| positional.optionality == Optionality::Optional) {
         for surplus in line.args.iter().skip(command.positionals.len()) {
             eprintln_lossy!("Warning: ignoring the surplus argument {}", quote_bytes(&lossless::bytes(surplus)));
         }

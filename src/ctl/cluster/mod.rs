@@ -9,12 +9,14 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
+use super::session::invocation;
 use super::status::Status;
 use crate::board::cluster::coordinator::clients;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::member::{install, recover, rejoin};
 use crate::board::cluster::pki::roster::Board;
 use crate::config::lossless;
+use crate::terminal::Consent;
 use arguments::{Add, Client, Init, Move, NewCa, Remove, Renew, Replace, Revoke, Sync, parse_addresses, parse_boards};
 
 pub use defaults::use_installed_certificates;
@@ -86,6 +88,9 @@ struct Install {
 #[derive(ArgsInfo, FromArgs)]
 #[argh(subcommand, name = "recover", example = "sudo {command_name}")]
 struct Recover {
+    /// this board's name, as a check
+    #[argh(positional)]
+    board: Option<String>,
     /// do not ask for confirmation
     #[argh(switch)]
     yes: bool,
@@ -111,6 +116,7 @@ struct Rejoin {
 
 impl Run for Cluster {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let invocation = |dry_run, yes| invocation("cluster", line, Consent { dry_run, yes });
         match self.command {
             Subcommand::Status(ClusterStatus { check }) => Status { check }.run(line),
             _ if Format::requested(line)? != Format::Simple => Err(Exit::bad_feature("cluster supports only --write-out=simple")),
@@ -135,7 +141,9 @@ impl Run for Cluster {
             Subcommand::Revoke(revoke) => revoke.run(&Command::Revoke { name: revoke.name.clone(), keeps_card: revoke.keep }),
             Subcommand::Sync(sync) => sync.run(&Command::Sync(parse_addresses(&sync.addresses)?)),
             Subcommand::NewCa(new_ca) => new_ca.run(&Command::NewCa(parse_addresses(&new_ca.addresses)?)),
-            Subcommand::Recover(Recover { yes, dry_run }) => Ok(recover::recover(yes, dry_run)?),
+            Subcommand::Recover(Recover { board, yes, dry_run }) => {
+                Ok(recover::run(board.as_deref(), &invocation(dry_run, yes)?)?)
+            }
             Subcommand::Rejoin(Rejoin { board, yes, dry_run }) => Ok(rejoin::rejoin(board.as_deref(), yes, dry_run)?),
         }
     }

@@ -7,17 +7,26 @@
 use crate::board::SEE_LOG;
 use crate::board::machine::service::{Service, Unit};
 use crate::board::machine::store::{Store, Summary};
+use crate::board::operation::{self, Invocation, Kind, Operation};
 use crate::board::remote::probe::{self, Probe, Target};
 use crate::board::remote::waiting::Waiting;
 use crate::data_dir::Marker;
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::{DRY_RUN, Result, confirm, failure};
+use crate::terminal::{Plan, Question, Result, failure, misuse};
 
 const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramble restore`";
 
-/// Recovers the cluster on this board, and returns when it serves.
-pub fn recover(yes: bool, dry_run: bool) -> Result<()> {
-    let service = &Service::open("recover")?;
+/// Recovers the cluster on this board, and returns when it serves. If the operator has `named` a board, it must be this one.
+pub fn run(named: Option<&str>, invocation: &Invocation) -> Result<()> {
+    operation::run(Kind::Recover, Some("sudo bramble cluster recover".into()), invocation, |operation| recover(named, operation))
+}
+
+fn recover(named: Option<&str>, operation: &Operation) -> Result<()> {
+    let service = &Service::inspect()?;
+    if let Some(name) = named.filter(|name| *name != service.config.name) {
+        let cause = format!("this command recovers the board that it runs on, which is {}", service.config.name);
+        return Err(misuse(cause).remedy(format!("To continue with the data of {name}, run it there")));
+    }
     service.check_is_not_forced()?;
     service.check_disk_is_mounted()?;
     let unit = &service.settled_unit()?;
@@ -25,7 +34,11 @@ pub fn recover(yes: bool, dry_run: bool) -> Result<()> {
     let verdict = service.config.dirs().verdict();
     let is_needed = own.members.len() > 1 || verdict.is_some();
     if own.has_quorum && own.members.len() > 1 {
-        return Err(failure("this board's cluster has a quorum, so there is nothing to recover").unchanged());
+        if operation.is_resumed {
+            println_lossy!("The cluster has a quorum again, so the interrupted recovery is not needed.");
+            return Ok(());
+        }
+        return Err(failure("this board's cluster has a quorum, so there is nothing to recover"));
     }
     let waiting = waiting_members(service, &own);
     let mut targets = peers(service, &own);
@@ -40,17 +53,11 @@ pub fn recover(yes: bool, dry_run: bool) -> Result<()> {
     }
     let others: Vec<Probe> = results.into_iter().flatten().collect();
     check_quorum_is_lost(&own, &others, verdict.is_some())?;
-    if !is_needed {
-        println_escaped!("{} already is the only member of its cluster, so nothing is forced.", own.target.name);
-    } else {
-        describe_plan(&own, &others);
-    }
-    if dry_run {
-        println_lossy!("{DRY_RUN}");
+    let alone = Plan::new(format!("{} already is the only member of its cluster, so nothing is forced.", own.target.name));
+    if !operation.agree(&if is_needed { describe_plan(&own, &others) } else { alone })? {
         return Ok(());
     }
     if is_needed {
-        confirm("Recover the cluster from this board?", yes)?;
         service.stop()?;
         service.config.dirs().set(Marker::Recover)?;
     }
@@ -84,7 +91,7 @@ fn read_own_member(service: &Service, unit: &Unit) -> Result<Probe> {
         Store::Missing => "this board has no store".into(),
         Store::Unreadable(why) | Store::Corrupt { cause: why, .. } => format!("this board's store cannot be read: {why}"),
     };
-    Err(failure(problem).unchanged().remedy(OTHER_REMEDIES))
+    Err(failure(problem).remedy(OTHER_REMEDIES))
 }
 
 /// The other boards of the folder, and the members that it does not list.
@@ -140,14 +147,13 @@ fn describe_waiting(own: &Probe, waiting: &[(String, Waiting)], unit: &Unit) {
 pub fn check_quorum_is_lost(own: &Probe, others: &[Probe], has_verdict: bool) -> Result<()> {
     let completes_quorum = own.members.len() > 1 && probe::is_majority(own, others.iter().chain([own]));
     if has_verdict && (completes_quorum || probe::include_quorum(others)) {
-        return Err(failure(format!("the cluster still runs on {}", probe::names(others))).unchanged().remedy(
+        return Err(failure(format!("the cluster still runs on {}", probe::names(others))).remedy(
             "To continue with this board's data, first run `sudo systemctl stop bramble` there. To continue with theirs, run \
              `sudo bramble cluster rejoin`",
         ));
     }
     if probe::include_quorum(others) {
         return Err(failure(format!("a cluster runs with a quorum on {}, so there is nothing to recover", probe::names(others)))
-            .unchanged()
             .remedy("If this board is no longer its member, run `sudo bramble cluster rejoin`"));
     }
     if completes_quorum {
@@ -155,20 +161,21 @@ pub fn check_quorum_is_lost(own: &Probe, others: &[Probe], has_verdict: bool) ->
             "this board and {} are a majority, so the cluster recovers by itself, without loss",
             probe::names(others)
         ))
-        .unchanged()
         .remedy(format!("Run `sudo systemctl start bramble`, and if no leader appears, {SEE_LOG}")));
     }
     Ok(())
 }
 
-fn describe_plan(own: &Probe, others: &[Probe]) {
-    println_escaped!("{} will remove the other members and continue alone, with its own data.", own.target.name);
-    println_lossy!("Writes that only the other members have are lost, even acknowledged ones.");
-    println_lossy!("Clients may have seen those writes, so the revision jumps and all history is compacted.");
+fn describe_plan(own: &Probe, others: &[Probe]) -> Plan {
+    let mut plan = Plan { question: Question::Always("Recover the cluster from this board?".into()), ..Plan::default() };
+    plan.say(format!("{} will remove the other members and continue alone, with its own data.", own.target.name));
+    plan.say("Writes that only the other members have are lost, even acknowledged ones.");
+    plan.say("Clients may have seen those writes, so the revision jumps and all history is compacted.");
     let newest = others.iter().filter(|other| other.cluster_id == own.cluster_id).max_by_key(|other| other.revision);
     if let Some(newest) = newest.filter(|newest| newest.revision > own.revision) {
-        println_escaped!("Warning: {} has newer data. Run this command there instead, to keep it.", newest.target.name);
+        plan.say(format!("Warning: {} has newer data. Run this command there instead, to keep it.", newest.target.name));
     }
+    plan
 }
 
 /// Fails if the server has refused the recovery and has restarted as an ordinary member, between two looks at the service.
