@@ -144,7 +144,7 @@ impl Run for Cluster {
             Subcommand::Recover(Recover { board, yes, dry_run }) => {
                 Ok(recover::run(board.as_deref(), &invocation(dry_run, yes)?)?)
             }
-            Subcommand::Rejoin(Rejoin { board, yes, dry_run }) => Ok(rejoin::rejoin(board.as_deref(), yes, dry_run)?),
+            Subcommand::Rejoin(Rejoin { board, yes, dry_run }) => Ok(rejoin::run(board.as_deref(), &invocation(dry_run, yes)?)?),
         }
     }
 }

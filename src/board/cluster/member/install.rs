@@ -24,12 +24,13 @@ use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::store::{self, Aside, Store};
+use crate::board::operation::Invocation;
 use crate::board::remote::membership::{self, Others, Quorum};
 use crate::board::remote::probe;
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::config::Tls;
 use crate::pb::etcdserverpb::ResponseHeader;
-use crate::terminal::{DRY_RUN, Result, confirm_unless_flag, failure, misuse};
+use crate::terminal::{Consent, DRY_RUN, Result, confirm_unless_flag, failure, misuse};
 
 /// The flags of the command.
 pub struct InstallArgs {
@@ -188,7 +189,7 @@ impl Installer<'_> {
         self.update_k3s(false)?;
         let tls = self.service.tls.clone();
         drop(self.service);
-        rejoin::rejoin(None, self.options.yes, false)?;
+        rejoin::run(None, &Invocation { consent: Consent { dry_run: false, yes: self.options.yes }, endpoints: Vec::new() })?;
         removal::remove_members(&self.options.remove, &self.record.roster, &tls)
     }
 

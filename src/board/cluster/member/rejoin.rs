@@ -13,16 +13,19 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::FOUNDING_SETTINGS;
 use crate::board::machine::service::Service;
 use crate::board::machine::store::{Store, Summary};
+use crate::board::operation::{self, Invocation, Kind, Operation};
 use crate::board::remote::membership::{self, ClusterView, Quorum};
 use crate::board::remote::probe::{self, Probe, Target};
 use crate::board::remote::waiting::{self, Waiting};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
 use crate::error::{Fault, Verdict};
+use crate::escape::shell_argument;
 use crate::pb::etcdserverpb::Member;
-use crate::terminal::{DRY_RUN, Result, confirm, failure};
+use crate::terminal::{Plan, Question, Result, failure};
 
 /// One run of the command.
 struct Rejoiner<'a> {
+    operation: &'a Operation,
     service: &'a Service,
     roster: &'a Roster,
     board: &'a Board,
@@ -30,7 +33,6 @@ struct Rejoiner<'a> {
     sources: Vec<Target>,
     /// Whether the operator has agreed to give up data that the cluster may lack.
     is_confirmed: bool,
-    dry_run: bool,
 }
 
 /// The cluster to join.
@@ -41,8 +43,14 @@ struct RunningCluster {
 }
 
 /// Joins the cluster of the board `source`, or of any other board. Returns when this board is a voting member.
-pub fn rejoin(source: Option<&str>, yes: bool, dry_run: bool) -> Result<()> {
-    let service = Service::open("rejoin")?;
+pub fn run(source: Option<&str>, invocation: &Invocation) -> Result<()> {
+    let line = format!("sudo bramble cluster rejoin {}", source.map(shell_argument).unwrap_or_default());
+    operation::run(Kind::Rejoin, Some(line.trim_end().into()), invocation, |operation| rejoin(source, operation))
+}
+
+/// The same, within a command that holds the lock.
+pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
+    let service = Service::inspect()?;
     service.check_is_not_forced()?;
     service.check_disk_is_mounted()?;
     let Some((roster, board)) = &service.boards else {
@@ -51,14 +59,19 @@ pub fn rejoin(source: Option<&str>, yes: bool, dry_run: bool) -> Result<()> {
         );
     };
     let sources = sources(&service, board, source)?;
-    let mut rejoiner = Rejoiner { service: &service, roster, board, sources, is_confirmed: yes || dry_run, dry_run };
+    let mut rejoiner = Rejoiner { operation, service: &service, roster, board, sources, is_confirmed: false };
     let unit = service.settled_unit()?;
     let own = unit.is_running().then(|| probe::one(&service.local_target(), &service.tls).ok()).flatten();
-    if dry_run {
+    if operation.is_resumed && own.as_ref().is_some_and(|own| rejoiner.has_joined(own)) {
+        println_lossy!("The interrupted run has already made {} a voting member.", board.name);
+        return Ok(());
+    }
+    if operation.consent.dry_run {
         return rejoiner.describe(own.as_ref(), source.is_some());
     }
     let prepared = rejoiner.prepare(own.as_ref(), source.is_some()).inspect_err(|_| service.undo_stop());
     let RunningCluster { mut quorum, source } = prepared?;
+    operation.agree(&Plan::default())?;
     let identity = service.start_and_ask(&|| membership::local_identity(&service.tls))?;
     quorum.complete(board, identity.member_id)?;
     match super::report::voters(&quorum.members, roster, board, &service.tls).first() {
@@ -77,7 +90,7 @@ fn sources(service: &Service, board: &Board, source: Option<&str>) -> Result<Vec
         Some(name) => format!("this board's folder has no board named {name}: check the name, or install a newer folder"),
         None => "this board's folder has no other board: install a newer folder".into(),
     };
-    Err(failure(problem).unchanged())
+    Err(failure(problem))
 }
 
 impl Rejoiner<'_> {
@@ -95,7 +108,23 @@ impl Rejoiner<'_> {
         } else {
             self.prepare(own, is_source_named)?.source
         };
-        println_lossy!("{} would join the cluster of {source}, and move any other store aside.\n{DRY_RUN}", self.board.name);
+        let line = format!("{} would join the cluster of {source}, and move any other store aside.", self.board.name);
+        self.operation.agree(&Plan::new(line)).map(drop)
+    }
+
+    /// Whether the running member has a quorum together with a source.
+    fn has_joined(&self, own: &Probe) -> bool {
+        own.has_quorum && probe::all(&self.sources, &self.service.tls).iter().flatten().any(|other| is_same_cluster(own, other))
+    }
+
+    /// Reports `fact`, and asks whether to give up `writes` for the data of `source`. One answer holds for the whole run.
+    fn give_up(&mut self, fact: String, writes: &str, source: &str) -> Result<()> {
+        let question = Question::Always(format!("Give up {writes} for the data of {source}?"));
+        if self.is_confirmed || self.operation.consent.dry_run {
+            println_escaped!("{fact}");
+        } else {
+            self.is_confirmed = self.operation.agree(&Plan { question, ..Plan::new(fact) })?;
+        }
         Ok(())
     }
 
@@ -121,13 +150,14 @@ impl Rejoiner<'_> {
             return check_is_learner(member).map(|()| found);
         }
         let config = &self.service.config;
-        if !self.agree(&Store::inspect(config)?, &found)? || self.dry_run {
+        if !self.is_replaced(&Store::inspect(config)?, &found)? || self.operation.consent.dry_run {
             return Ok(found);
         }
+        self.operation.agree(&Plan::default())?;
         self.service.stop()?;
         // The member may have written since its inspection.
         let (store, _lock) = Store::lock(&config.data_dir, config.wal_dir.as_deref())?;
-        if !self.agree(&store, &found)? {
+        if !self.is_replaced(&store, &found)? {
             return Ok(found);
         }
         println_lossy!("Joining the cluster of {}.", found.source);
@@ -139,13 +169,12 @@ impl Rejoiner<'_> {
     }
 
     /// Returns whether the store is to be moved aside, after asking if that gives up writes.
-    fn agree(&mut self, store: &Store, found: &RunningCluster) -> Result<bool> {
+    fn is_replaced(&mut self, store: &Store, found: &RunningCluster) -> Result<bool> {
         let store = store.intact().cloned().unwrap_or_default();
         let fate = decide(&store, self.service.config.dirs().verdict(), self.board, &found.quorum.view())?;
-        if fate == Fate::GiveUp && (self.dry_run || !self.is_confirmed) {
-            println_lossy!("This board has writes of its own, up to revision {}.", store.revision);
-            confirm(&format!("Give up its writes for the data of {}?", found.source), self.is_confirmed)?;
-            self.is_confirmed = true;
+        if fate == Fate::GiveUp && !self.is_confirmed {
+            let fact = format!("This board has writes of its own, up to revision {}.", store.revision);
+            self.give_up(fact, "its writes", &found.source)?;
         }
         Ok(fate != Fate::Keep)
     }
@@ -155,32 +184,27 @@ impl Rejoiner<'_> {
     fn leave_quorum(&mut self, own: &Probe, is_source_named: bool) -> Result<()> {
         let name = &self.board.name;
         if !is_source_named {
-            return Err(failure(format!("{name} is a healthy member of a cluster with a quorum")).unchanged().remedy(
+            return Err(failure(format!("{name} is a healthy member of a cluster with a quorum")).remedy(
                 "To give up its data for that of a recovered or restored board, name that board: `sudo bramble cluster rejoin \
                  BOARD`",
             ));
         }
-        let source = &self.sources[0];
+        let source = &self.sources[0].clone();
         if probe::one(source, &self.service.tls).is_ok_and(|other| !other.has_quorum || is_same_cluster(own, &other)) {
             return Err(failure(format!(
                 "{name} is a healthy member of a cluster with a quorum, and {} has no other to join",
                 source.name
-            ))
-            .unchanged());
+            )));
         }
-        println_lossy!(
-            "{name} is a member of a cluster with a quorum, at revision {}. Stopping it may end that quorum.",
-            own.revision
-        );
-        confirm(&format!("Give up that cluster's writes for the data of {}?", source.name), self.is_confirmed)?;
-        self.is_confirmed = true;
-        if self.dry_run { Ok(()) } else { self.service.stop() }
+        let fact = format!("{name} is a member of a cluster with a quorum, at revision {}.", own.revision);
+        self.give_up(fact + " Stopping it may end that quorum.", "that cluster's writes", &source.name)?;
+        if self.operation.consent.dry_run { Ok(()) } else { self.service.stop() }
     }
 
     /// Waits for a source with a quorum.
     fn find(&mut self, is_source_named: bool) -> Result<RunningCluster> {
         let mut start = Instant::now();
-        let mut may_choose = is_source_named && !self.dry_run;
+        let mut may_choose = is_source_named && !self.operation.consent.dry_run;
         loop {
             if may_choose && self.choose_source()? {
                 may_choose = false;
@@ -191,7 +215,7 @@ impl Rejoiner<'_> {
                 Err(why) => why,
             };
             if start.elapsed() > CHANGE_TIMEOUT {
-                return Err(failure(format!("found no cluster with a quorum to join ({why})")).unchanged().remedy(
+                return Err(failure(format!("found no cluster with a quorum to join ({why})")).remedy(
                     "First run `sudo bramble cluster recover` or `sudo bramble restore` on one board. If you have, see \
                      `journalctl -u bramble` there",
                 ));
@@ -202,13 +226,12 @@ impl Rejoiner<'_> {
 
     /// Lets the named source serve again, if it has yielded to its former cluster. Returns whether it has been told so.
     fn choose_source(&mut self) -> Result<bool> {
-        let name = &self.sources[0].name;
+        let name = &self.sources[0].name.clone();
         if !self.source_has_yielded() {
             return Ok(false);
         }
-        println_lossy!("{name} has stopped, because its former cluster has had a quorum since it was recovered or restored.");
-        confirm(&format!("Give up that cluster's writes for the data of {name}?"), self.is_confirmed)?;
-        self.is_confirmed = true;
+        let fact = format!("{name} has stopped, because its former cluster has had a quorum since it was recovered or restored.");
+        self.give_up(fact, "that cluster's writes", name)?;
         Ok(waiting::choose(&self.source_url(), &self.service.peer_tls()))
     }
 
@@ -222,7 +245,6 @@ impl Rejoiner<'_> {
         };
         if !healthy.iter().all(|other| is_same_cluster(first, other)) {
             return Err(failure(format!("{} run different clusters", probe::names(healthy)))
-                .unchanged()
                 .remedy("Name the one to join: `sudo bramble cluster rejoin BOARD`"));
         }
         let quorum = Quorum::at(membership::client(&first.target.url, &self.service.tls));
@@ -260,7 +282,7 @@ pub enum Fate {
 /// Decides, without I/O, how `board` joins `cluster`. `store` is the default unless it is intact.
 pub fn decide(store: &Summary, verdict: Option<Verdict>, board: &Board, cluster: &ClusterView) -> Result<Fate> {
     if verdict == Some(Verdict::Clone) {
-        return Err(failure(format!("this board is a copy of {}, which a rejoin would evict", board.name)).unchanged());
+        return Err(failure(format!("this board is a copy of {}, which a rejoin would evict", board.name)));
     }
     // Only a forced new cluster removes a member that the cluster still has.
     let has_abandoned = cluster.members.iter().any(|member| store.removed.contains(&member.id));
@@ -287,6 +309,5 @@ fn check_is_learner(member: &Member) -> Result<()> {
         return Ok(());
     }
     Err(failure(format!("{} already is a voting member of the running cluster, and has its store", member.name))
-        .unchanged()
         .remedy("If it is stopped, run `sudo systemctl start bramble`"))
 }
