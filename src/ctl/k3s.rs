@@ -9,6 +9,7 @@ use super::cluster::arguments::{options, parse_boards};
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
+use super::session::invocation;
 use crate::board::cluster::coordinator::workspace::Options;
 use crate::board::k3s::model::report::{self, Assessment};
 use crate::board::k3s::several::{agent, coordinator};
@@ -180,12 +181,11 @@ impl Servers {
 
 impl Run for K3s {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        let format = Format::requested(line)?;
+        let invocation = |dry_run, yes| invocation("k3s", line, Consent { dry_run, yes });
         match self.command {
-            Subcommand::Status(_) => print_status(format),
-            _ if format != Format::Simple => Err(Exit::bad_feature("k3s supports only --write-out=simple")),
+            Subcommand::Status(_) => print_status(Format::requested(line)?),
             Subcommand::Step(Step { name, argument, wait }) => {
-                Ok(agent::run(&name, argument.as_deref(), Duration::from_secs(wait.into()))?)
+                Ok(agent::run(&name, argument.as_deref(), Duration::from_secs(wait.into()), &invocation(false, true)?)?)
             }
             Subcommand::Leave(Leave { boards, ssh, ssh_user, out, wait, dry_run, yes }) => {
                 Servers { boards, ssh, ssh_user, out }.run(&request(Direction::Leave, wait, Consent { dry_run, yes })?)

@@ -13,9 +13,9 @@ use super::session::invocation;
 use super::status::Status;
 use crate::board::cluster::coordinator::clients;
 use crate::board::cluster::coordinator::plan::Command;
-use crate::board::cluster::member::{install, recover, rejoin};
+use crate::board::cluster::member::install::{self, InstallArgs};
+use crate::board::cluster::member::{recover, rejoin};
 use crate::board::cluster::pki::roster::Board;
-use crate::config::lossless;
 use crate::terminal::Consent;
 use arguments::{Add, Client, Init, Move, NewCa, Remove, Renew, Replace, Revoke, Sync, parse_addresses, parse_boards};
 
@@ -121,10 +121,9 @@ impl Run for Cluster {
             Subcommand::Status(ClusterStatus { check }) => Status { check }.run(line),
             _ if Format::requested(line)? != Format::Simple => Err(Exit::bad_feature("cluster supports only --write-out=simple")),
             Subcommand::Init(init) => init.run(&Command::Init(parse_boards(&init.boards)?)),
-            Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => Ok(install::install(
-                &lossless::path(&folder),
-                &install::InstallArgs { new_cluster, no_wait, remove, yes, dry_run },
-            )?),
+            Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => {
+                Ok(install::run(&folder, &InstallArgs { new_cluster, no_wait, remove, yes }, &invocation(dry_run, yes)?)?)
+            }
             Subcommand::Add(add) => add.run(&Command::Add(parse_boards(&add.boards)?)),
             Subcommand::Replace(replace) => {
                 let successor = replace.board.as_deref().map(Board::parse).transpose().map_err(Exit::bad_args)?;

@@ -24,13 +24,14 @@ use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::store::{self, Aside, Store};
-use crate::board::operation::Invocation;
+use crate::board::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::board::remote::membership::{self, Others, Quorum};
 use crate::board::remote::probe;
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
-use crate::config::Tls;
+use crate::config::{Tls, lossless};
+use crate::escape::shell_argument;
 use crate::pb::etcdserverpb::ResponseHeader;
-use crate::terminal::{Consent, DRY_RUN, Result, confirm_unless_flag, failure, misuse};
+use crate::terminal::{CommandError, Question, Result, failure, misuse};
 
 /// The flags of the command.
 pub struct InstallArgs {
@@ -42,7 +43,6 @@ pub struct InstallArgs {
     pub remove: Vec<String>,
     /// `--yes`: the operator has agreed to give up a store with other data.
     pub yes: bool,
-    pub dry_run: bool,
 }
 
 /// One run of the command, after its inspection.
@@ -58,15 +58,31 @@ struct Installer<'a> {
 }
 
 /// Installs the folder `dir`, and returns when this board is a voting member.
-pub fn install(dir: &Path, options: &InstallArgs) -> Result<()> {
+pub fn run(dir: &str, options: &InstallArgs, invocation: &Invocation) -> Result<()> {
+    let path = &lossless::path(dir);
+    let board = check_folder(path, options).map_err(CommandError::unchanged)?.board;
+    let removals: String = options.remove.iter().map(|name| format!(" --remove {}", shell_argument(name))).collect();
+    let by_hand = format!("sudo bramble cluster install {}{removals}", location_word(dir));
+    // The copy that `--ssh` makes has another name, and ends with the connection.
+    let line = if path.ends_with(&board.name) { by_hand } else { "bramble cluster sync --ssh".into() };
+    operation::run(Kind::Install, Some(line), invocation, |operation| install(path, options, operation))
+}
+
+/// Fails unless `dir` is an intact folder of this board.
+fn check_folder(dir: &Path, options: &InstallArgs) -> Result<Folder> {
     let folder = read_folder(dir)?;
-    let board = folder.board.clone();
-    if options.remove.contains(&board.name) {
-        return Err(misuse(format!("{} cannot remove itself", board.name)).remedy("use --remove on a board that stays"));
+    if options.remove.contains(&folder.board.name) {
+        return Err(misuse(format!("{} cannot remove itself", folder.board.name)).remedy("use --remove on a board that stays"));
     }
     certificates::check(dir)?;
-    check_is_this_board(&board)?;
-    let mut service = Service::open_to_reconfigure("install")?;
+    check_is_this_board(&folder.board).map(|()| folder)
+}
+
+/// Like [`run`], within a command that holds the lock.
+pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Result<()> {
+    let folder = check_folder(dir, options)?;
+    let board = folder.board.clone();
+    let mut service = Service::inspect_directories()?;
     service.check_disk_is_mounted()?;
     service.boards = Some((folder.record.roster.clone(), board.clone()));
     service.tls = client_tls(dir, &folder.record);
@@ -80,18 +96,17 @@ pub fn install(dir: &Path, options: &InstallArgs) -> Result<()> {
     service.boards = Some((record.roster.clone(), board.clone()));
     let settings = MemberSettings::new(&record.roster, &board).adapt_to(&service.found)?;
     let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;
-    report::plan(&decision, &board.name, &options.remove);
-    if options.dry_run {
-        println_lossy!("{DRY_RUN}");
-        return Ok(());
+    let mut plan = report::plan(&decision, &board.name, &options.remove);
+    plan.question = match &decision.1 {
+        Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => Question::ForFlag("Found a new cluster?", "--new-cluster"),
+        Some(Doubt::GiveUp(_)) if !options.yes => Question::ForFlag("Give up this board's store?", "--yes"),
+        Some(Doubt::GiveUp(_)) | None => Question::IfRisky,
+    };
+    match (operation.agree(&plan), &decision.1) {
+        (Ok(true), _) => Installer { service, dir, options, facts, record, settings }.act(&decision, others, operation),
+        (Err(error), Some(Doubt::GiveUp(problem))) => Err(error.within(&format!("this board's store {problem}:"))),
+        (answer, _) => answer.map(drop),
     }
-    match &decision.1 {
-        Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => confirm_unless_flag("Found a new cluster?", "--new-cluster")?,
-        Some(Doubt::GiveUp(problem)) if !options.yes => confirm_unless_flag("Give up this board's store?", "--yes")
-            .map_err(|error| error.within(&format!("this board's store {problem}:")).unchanged())?,
-        Some(Doubt::GiveUp(_)) | None => {}
-    }
-    Installer { service, dir, options, facts, record, settings }.act(&decision, others)
 }
 
 fn read_folder(dir: &Path) -> Result<Folder> {
@@ -166,9 +181,9 @@ fn is_local(mut address: SocketAddr) -> bool {
 }
 
 impl Installer<'_> {
-    fn act(self, decision: &Decision, others: Others) -> Result<()> {
+    fn act(self, decision: &Decision, others: Others, operation: &Operation) -> Result<()> {
         let identity = match decision.0 {
-            Action::Rejoin => return self.rejoin(),
+            Action::Rejoin => return self.rejoin(operation),
             Action::Update => self.update()?,
             Action::Keep | Action::Join(_) | Action::Found => self.start(decision, others)?,
         };
@@ -184,13 +199,11 @@ impl Installer<'_> {
         model::follow(&self.record.roster.boards.iter().chain(former).collect::<Vec<_>>(), waits)
     }
 
-    fn rejoin(self) -> Result<()> {
+    fn rejoin(self, operation: &Operation) -> Result<()> {
         self.write_files()?;
         self.update_k3s(false)?;
-        let tls = self.service.tls.clone();
-        drop(self.service);
-        rejoin::run(None, &Invocation { consent: Consent { dry_run: false, yes: self.options.yes }, endpoints: Vec::new() })?;
-        removal::remove_members(&self.options.remove, &self.record.roster, &tls)
+        rejoin::rejoin(None, operation)?;
+        removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls)
     }
 
     /// The number of revoked keys that this board does not know yet.

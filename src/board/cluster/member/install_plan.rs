@@ -84,7 +84,7 @@ impl InstallFacts {
             record.revoked.contains(key) || self.installed.as_ref().is_some_and(|old| old.record.revoked.contains(key))
         };
         if keys.iter().chain([ca]).any(is_revoked) {
-            return Err(failure("the keys in this folder are revoked").unchanged().remedy("Install a current folder"));
+            return Err(failure("the keys in this folder are revoked").remedy("Install a current folder"));
         }
         let mut warnings = Vec::new();
         if is_outdated {
@@ -119,7 +119,6 @@ impl InstallFacts {
             return Ok(());
         }
         Err(failure("this folder is older than the installed folders, whose boards have changed since")
-            .unchanged()
             .remedy("Run `bramble cluster sync --ssh`, which updates the CA's directory, and then repeat your command"))
     }
 

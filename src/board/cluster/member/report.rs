@@ -5,6 +5,7 @@ use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::remote::probe::{self, Target};
 use crate::config::Tls;
 use crate::pb::etcdserverpb::Member;
+use crate::terminal::Plan;
 
 /// Reports that `this` board is a voter. Returns the boards that are none.
 pub fn voters<'r>(members: &[Member], roster: &'r Roster, this: &Board, tls: &Tls) -> Vec<&'r Board> {
@@ -23,7 +24,7 @@ pub fn voters<'r>(members: &[Member], roster: &'r Roster, this: &Board, tls: &Tl
 }
 
 /// Says what `install` is going to do on the board `name`, and explains its question.
-pub fn plan((action, question): &Decision, name: &str, remove: &[String]) {
+pub fn plan((action, question): &Decision, name: &str, remove: &[String]) -> Plan {
     let text = match action {
         Action::Update => "update the running member, and restart it only if it needs that and the cluster can spare it",
         Action::Rejoin => "move the store of the removed member aside, and join the cluster again",
@@ -31,24 +32,25 @@ pub fn plan((action, question): &Decision, name: &str, remove: &[String]) {
         Action::Join(_) => "move any store aside, and join the cluster",
         Action::Found => "move any store aside, and found a new, EMPTY cluster",
     };
-    println_lossy!("Plan for {name}: {text}.");
+    let mut plan = Plan::new(format!("Plan for {name}: {text}."));
     for member in remove {
-        println_escaped!("Also remove any member named {member}.");
+        plan.say(format!("Also remove any member named {member}."));
     }
     let instead =
         format!("If the cluster already exists, start its other boards instead, and run `bramble cluster replace {name} --ssh`.");
     match question {
-        Some(Doubt::FoundEmpty) => println_lossy!(
+        Some(Doubt::FoundEmpty) => plan.say(format!(
             "No board in this folder runs a cluster, and this one has no keys. If you have a backup, first run `sudo bramble \
-             restore`.\n{instead}"
-        ),
+             restore`. {instead}"
+        )),
         Some(Doubt::FoundWithData(keys)) => {
-            println_lossy!("No board in this folder runs a cluster, so this one would found it with its {keys} keys.\n{instead}")
+            plan.say(format!("No board in this folder runs a cluster, so this one would found it with its {keys} keys. {instead}"))
         }
-        Some(Doubt::GiveUp(problem)) => println_escaped!(
+        Some(Doubt::GiveUp(problem)) => plan.say(format!(
             "This board's store {problem}. To make that the cluster's data instead, run `sudo systemctl stop bramble` on the other \
              boards, install here again, and run `sudo bramble cluster rejoin {name}` on those."
-        ),
+        )),
         None => {}
-    }
+}
+    plan
 }

@@ -13,14 +13,14 @@ use super::{enter, inspect, invitation, leave};
 use crate::board::cluster::pki::roster::Roster;
 use crate::board::k3s::model::handover::{Handover, Stage};
 use crate::board::k3s::model::journal::Direction;
-use crate::board::k3s::model::report;
 use crate::board::machine::paths::CLAIM;
+use crate::board::operation::{self, Invocation, Kind, Operation};
 use crate::board::remote::ssh::folder_files;
 use crate::error::Fault;
-use crate::terminal::{Result, failure, misuse};
+use crate::terminal::{Consent, Plan, Result, failure, misuse};
 
 /// Runs the step `name`, or with `serve` those that a coordinator sends.
-pub fn run(name: &str, argument: Option<&str>, timeout: Duration) -> Result<()> {
+pub fn run(name: &str, argument: Option<&str>, timeout: Duration, invocation: &Invocation) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Err(failure("k3s step changes the service").remedy("run it with sudo"));
     }
@@ -28,6 +28,10 @@ pub fn run(name: &str, argument: Option<&str>, timeout: Duration) -> Result<()> 
         return serve();
     }
     let _lock = lock()?;
+    operation::run(Kind::Servers, None, invocation, |operation| take_by_hand(name, argument, timeout, operation))
+}
+
+fn take_by_hand(name: &str, argument: Option<&str>, timeout: Duration, operation: &Operation) -> Result<()> {
     let record = inspect::record()?;
     let step = match (name, argument) {
         ("prepare", Some(dir)) => {
@@ -39,14 +43,14 @@ pub fn run(name: &str, argument: Option<&str>, timeout: Duration) -> Result<()> 
         ("join", Some(server)) => Step::Join(server.to_owned()),
         // Only a coordinator can tell that no server has written.
         ("revert", None) if record.has_served && record.stage != Stage::Reverting => {
-            return Err(failure("the old etcd may lack writes").unchanged().remedy("Return with `bramble k3s leave --ssh`"));
+            return Err(failure("the old etcd may lack writes").remedy("Return with `bramble k3s leave --ssh`"));
         }
         _ => serde_json::from_value(name.into()).ok().filter(|_| argument.is_none()).ok_or_else(|| {
             misuse("unknown step, or wrong argument").remedy("See \"Without ssh\" in /usr/share/doc/bramble/docs/migration.md")
         })?,
     };
     claim()?;
-    let record = take(&step, timeout)?;
+    let record = take(&step, timeout, operation)?;
     if let Some(end) = record.log_end.filter(|_| matches!(record.stage, Stage::Held | Stage::Drained)) {
         println_lossy!("The log ends at term {}, index {}.", end.term, end.index);
     }
@@ -61,11 +65,9 @@ fn check_can_prepare(dir: &Path) -> Result<()> {
         inspect::report(&roster.boards, &this.ok_or_else(|| failure("name this board's folder inside that directory"))?)?;
     let lacks_boards = report.membership.is_some_and(|view| view.members.len() != roster.boards.len());
     if let Some(obstacle) = report.obstacle.or(lacks_boards.then(|| failure("the folder's boards are not etcd's members"))) {
-        return Err(obstacle.unchanged());
+        return Err(obstacle);
     }
-    for line in report.details.into_iter().chain(report.risks.iter().map(|risk| format!("Warning: {risk}."))) {
-        println_escaped!("{line}");
-    }
+    Plan { lines: report.details, risks: report.risks, ..Plan::default() }.print();
     Ok(())
 }
 
@@ -75,17 +77,25 @@ fn serve() -> Result<()> {
     for line in io::stdin().lines().map_while(Result::ok) {
         let request = serde_json::from_str(&line).map_err(|_| failure("`k3s step serve` is for `k3s switch --ssh`"))?;
         let _lock = lock()?;
+        // The coordinator has asked the owner.
+        let consent = Consent { dry_run: matches!(request, AgentRequest::Inspect { .. }), yes: true };
+        let invocation = &Invocation { consent, endpoints: Vec::new() };
         match request {
-            AgentRequest::Inspect { boards, this } => respond(inspect::named(&boards, this)),
+            AgentRequest::Inspect { boards, this } => {
+                respond(operation::run(Kind::Servers, None, invocation, |_| inspect::named(&boards, this)))
+            }
             AgentRequest::Invite => respond(invitation::issue()),
-            AgentRequest::Accept(invitation) => respond(invitation::accept(invitation)),
+            AgentRequest::Accept(invitation) => {
+                respond(operation::run(Kind::Servers, None, invocation, |_| invitation::accept(invitation)))
+            }
             AgentRequest::Claim if !has_claimed => {
                 has_claimed = true;
                 respond(claim().and_then(|()| inspect::record()));
             }
             AgentRequest::Claim => respond(check_claim().and_then(|()| inspect::record())),
             AgentRequest::Take { step, wait_secs } => {
-                respond(check_claim().and_then(|()| take(&step, Duration::from_secs(wait_secs))))
+                let take = |operation: &Operation| take(&step, Duration::from_secs(wait_secs), operation);
+                respond(check_claim().and_then(|()| operation::run(Kind::Servers, None, invocation, take)));
             }
         }
     }
@@ -116,14 +126,13 @@ fn check_claim() -> Result<()> {
     if is_own { Ok(()) } else { Err(failure("another command has taken over")) }
 }
 
-fn take(step: &Step, timeout: Duration) -> Result<Handover> {
+fn take(step: &Step, timeout: Duration, operation: &Operation) -> Result<Handover> {
     let record = &mut inspect::record()?;
     if !step.stages().contains(&record.stage) {
         let needed = Vec::from_iter(step.stages().iter().copied().map(stage_name)).join(" or ");
-        return Err(
-            failure(format!("this board's stage is {}, and the step needs {needed}", stage_name(record.stage))).unchanged()
-        );
+        return Err(failure(format!("this board's stage is {}, and the step needs {needed}", stage_name(record.stage))));
     }
+    operation.agree(&Plan::default())?;
     match step {
         Step::Pause | Step::Revert => record.command = Direction::Leave,
         Step::Resume | Step::Start => record.command = Direction::Switch,
@@ -134,9 +143,9 @@ fn take(step: &Step, timeout: Duration) -> Result<Handover> {
         Step::Hold => enter::hold(record),
         Step::Convert => enter::convert(record),
         Step::Retire => enter::retire(record),
-        Step::Install(founds) => enter::install(record, *founds),
+        Step::Install(founds) => enter::install(record, *founds, operation),
         Step::Start => enter::start(record, timeout),
-        Step::Finish => enter::finish(record),
+        Step::Finish => enter::finish(),
         Step::Pause => leave::pause(record),
         Step::Drain(converted) => leave::drain(record, *converted),
         Step::Resume => leave::resume(record),
@@ -146,7 +155,6 @@ fn take(step: &Step, timeout: Duration) -> Result<Handover> {
         Step::Join(server) => leave::join(record, server, timeout),
         Step::Clean => leave::clean(),
     };
-    report::publish();
     outcome.and_then(|()| inspect::record())
 }
 

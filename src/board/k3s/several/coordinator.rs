@@ -15,7 +15,7 @@ use crate::board::k3s::model::handover::{Handover, Stage};
 use crate::board::k3s::model::journal::Direction;
 use crate::board::machine::folder::INSTALLED;
 use crate::board::remote::ssh::folder_files;
-use crate::terminal::{CommandError, Consent, Result, failure, misuse};
+use crate::terminal::{CommandError, Consent, Plan, Result, failure, misuse};
 
 /// One run of a command.
 struct Coordinator<'a> {
@@ -59,7 +59,7 @@ pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: 
             workspace,
         ));
     }
-    if !(Consent { dry_run: options.dry_run, yes: options.yes }).is_given_to(&coordinator.describe(goal))? {
+    if !(Consent { dry_run: options.dry_run, yes: options.yes }).agree(&coordinator.describe(goal))? {
         return Ok(());
     }
     coordinator.claim()?;
@@ -85,30 +85,32 @@ impl<'a> Coordinator<'a> {
         Ok(coordinator)
     }
 
-    /// Prints the plan, and returns its risks.
-    fn describe(&self, goal: Direction) -> Vec<String> {
+    /// Merges the boards' reports into one plan.
+    fn describe(&self, goal: Direction) -> Plan {
+        let mut plan = Plan { risks: vec!["Kubernetes's API is down meanwhile. Pods keep running".into()], ..Plan::default() };
         let is_new = self.reports.iter().all(|report| matches!(report.record.stage, Stage::Etcd | Stage::Bramble));
         match goal {
-            _ if plan::is_returning(&self.reports) => println_lossy!("Plan: complete the interrupted return to etcd."),
-            _ if !is_new => println_lossy!("Plan: take the servers from the interrupted command's state to {}.", datastore(goal)),
+            _ if plan::is_returning(&self.reports) => plan.say("Plan: complete the interrupted return to etcd."),
+            _ if !is_new => {
+                plan.say(format!("Plan: take the servers from the interrupted command's state to {}.", datastore(goal)))
+            }
             Direction::Switch => {
-                println_lossy!(
-                    "Plan: stop k3s on every server, convert and compare etcd's data, form a Bramble cluster with mutual TLS,"
+                plan.say(
+                    "Plan: stop k3s on every server, convert and compare etcd's data, form a Bramble cluster with mutual TLS,",
                 );
-                println_lossy!("start k3s on it, and take a backup. etcd's data is kept, and agents need no change.");
-                println_escaped!("- The cluster's CA goes to {}.", self.options.dir.display());
+                plan.say("start k3s on it, and take a backup. etcd's data is kept, and agents need no change.");
+                plan.say(format!("- The cluster's CA goes to {}.", self.options.dir.display()));
             }
             Direction::Leave => {
-                println_lossy!(
-                    "Plan: stop k3s and Bramble on every board, restore the data with `k3s server --cluster-reset`, and let the"
+                plan.say(
+                    "Plan: stop k3s and Bramble on every board, restore the data with `k3s server --cluster-reset`, and let the",
                 );
-                println_lossy!("other servers join. No data is deleted, and Bramble's backups end.");
+                plan.say("other servers join. No data is deleted, and Bramble's backups end.");
             }
         }
-        for detail in self.merged(|report| &report.details) {
-            println_escaped!("- {detail}");
-        }
-        [vec!["Kubernetes's API is down meanwhile. Pods keep running".to_owned()], self.merged(|report| &report.risks)].concat()
+        plan.lines.extend(self.merged(|report| &report.details).iter().map(|detail| format!("- {detail}")));
+        plan.risks.extend(self.merged(|report| &report.risks));
+        plan
     }
 
     /// The boards' sentences. One that does not concern all of them gets their names.

@@ -25,6 +25,7 @@ use crate::board::machine::folder::{self, CA_CERT, CREATED};
 use crate::board::machine::paths::HANDOVER_DIR;
 use crate::board::machine::service::{Service, k3s};
 use crate::board::machine::store::{self, Aside};
+use crate::board::operation::Operation;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::host::crc32c::crc32c;
@@ -90,7 +91,7 @@ pub fn hold(record: &mut Handover) -> Result<()> {
     // The record of an earlier hold, which the owner has lifted, must not become valid again.
     record.enter(Stage::Prepared)?;
     if record.converted.take().is_some() {
-        clear_store(&Service::open("k3s")?)?;
+        clear_store(&Service::inspect()?)?;
     }
     let node = Node::inspect()?;
     let (dir, proposal) = propose(&node)?;
@@ -123,7 +124,7 @@ fn clear_store(service: &Service) -> Result<()> {
 
 /// Converts etcd's member, and then makes that state a cluster of its own. Each conversion is compared with its source.
 pub fn convert(record: &mut Handover) -> Result<()> {
-    let service = Service::open("k3s")?;
+    let service = Service::inspect()?;
     let settings = Installation::read()?.settings;
     clear_store(&service)?;
     let scratch = Scratch::create(&settings)?;
@@ -149,7 +150,7 @@ pub fn convert(record: &mut Handover) -> Result<()> {
 
 /// Makes k3s select Bramble. The endpoint comes first, because without one and without its data k3s would found an empty etcd.
 pub fn retire(record: &mut Handover) -> Result<()> {
-    let service = Service::open("k3s")?;
+    let service = Service::inspect()?;
     let k3s = Installation::read()?;
     // Bramble takes etcd's address. `cluster install` adds the other members and the certificates.
     k3s.drop_in.write(&k3s.drop_in.with_endpoint(EMBEDDED_ETCD_URL))?;
@@ -161,18 +162,18 @@ pub fn retire(record: &mut Handover) -> Result<()> {
 }
 
 /// Installs the folder. `--new-cluster` is safe only on the converted store, so that must still be there.
-pub fn install(record: &mut Handover, founds: bool) -> Result<()> {
+pub fn install(record: &mut Handover, founds: bool, operation: &Operation) -> Result<()> {
     if founds && !Service::inspect()?.config.dirs().member.exists() {
         return Err(failure("the converted store is missing"));
     }
-    let options = install::InstallArgs { new_cluster: founds, no_wait: false, remove: Vec::new(), yes: !founds, dry_run: false };
-    install::install(&staged_folder(), &options)?;
+    let options = install::InstallArgs { new_cluster: founds, no_wait: false, remove: Vec::new(), yes: !founds };
+    install::install(&staged_folder(), &options, operation)?;
     record.enter(Stage::Installed)
 }
 
 /// Starts k3s, and waits until this very server has written.
 pub fn start(record: &mut Handover, timeout: Duration) -> Result<()> {
-    let service = Service::open("k3s")?;
+    let service = Service::inspect()?;
     let k3s = Installation::read()?;
     service.enable()?;
     let revision = service.start_and_ask(&|| service.local_status())?.header.unwrap_or_default().revision;
@@ -208,14 +209,13 @@ fn has_written(service: &Service, settings: &Settings, revision: i64) -> bool {
 }
 
 /// Takes over etcd's duties, and takes a backup.
-pub fn finish(record: &Handover) -> Result<()> {
-    let _service = Service::open("k3s")?;
+pub fn finish() -> Result<()> {
     let k3s = Installation::read()?;
     if matches!(k3s.role, Role::Server(_)) && !is_tombstone(&k3s.sqlite_path()) {
         sqlite::retire(&k3s.sqlite_path())?;
     }
     // Only a switch has staged a folder.
-    if record.ca != 0 {
+    if staged_folder().exists() {
         etcd_duties::assume(&k3s.settings)?;
     }
     back_up()?;

@@ -58,7 +58,7 @@ fn read_log_end(config: &Config, converted: Option<i64>) -> Result<LogEnd> {
 
 /// After a reboot, Bramble would take etcd's ports.
 fn turn_off() -> Result<Service> {
-    let service = Service::open_to_reconfigure("k3s")?;
+    let service = Service::inspect_directories()?;
     service.disable()?;
     service.stop()?;
     Ok(service)
@@ -67,7 +67,7 @@ fn turn_off() -> Result<Service> {
 /// Gives up the return before k3s has started on etcd.
 pub fn resume(record: &mut Handover) -> Result<()> {
     record.enter(Stage::Paused)?;
-    let service = Service::open("k3s")?;
+    let service = Service::inspect()?;
     let k3s = Installation::read()?;
     if matches!(k3s.role, Role::Server(_)) {
         k3s.drop_in.write(&k3s.drop_in.with_folder()?)?;
@@ -177,7 +177,7 @@ pub fn release(record: &mut Handover, timeout: Duration) -> Result<()> {
 
 /// Starts k3s without data, so that it joins the etcd of `server`. Without that setting, it would found a cluster of its own.
 pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()> {
-    let _service = turn_off()?;
+    turn_off()?;
     let k3s = Installation::read()?;
     if matches!(k3s.role, Role::Server(_)) {
         // k3s's certificate has its addresses, but may lack the owner's name for the board.

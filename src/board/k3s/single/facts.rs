@@ -34,7 +34,7 @@ pub struct Node {
 impl Node {
     /// Reads the settings of both services, and the store.
     pub fn inspect() -> Result<Node> {
-        let service = Service::open("k3s")?;
+        let service = Service::inspect()?;
         service.check_uses_variables()?;
         service.check_disk_is_mounted()?;
         let store = Store::inspect(&service.config)?;

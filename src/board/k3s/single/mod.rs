@@ -31,6 +31,7 @@ pub mod sqlite;
 use std::time::Duration;
 
 use super::model::handover::Handover;
+use crate::board::operation::{self, Kind};
 use crate::terminal::{Consent, Result, failure};
 use facts::Node;
 
@@ -55,6 +56,7 @@ impl SwitchArgs {
             return Err(failure("a change of several servers has not finished")
                 .remedy(format!("Continue it with: {}", record.command_line())));
         }
+        let _lock = operation::lock(Kind::Switch)?;
         let mut node = Node::inspect()?;
         let outcome = match self.command {
             Direction::Switch => enter::run(&mut node, self),
