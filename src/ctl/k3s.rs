@@ -14,6 +14,7 @@ use crate::board::cluster::coordinator::workspace::Options;
 use crate::board::k3s::model::report::{self, Assessment};
 use crate::board::k3s::several::{agent, coordinator};
 use crate::board::k3s::single::{Choice, Direction, SwitchArgs, Wishes};
+use crate::board::operation::Invocation;
 use crate::board::remote::ssh::Ssh;
 use crate::terminal::Consent;
 use crate::{escape, json};
@@ -171,7 +172,7 @@ impl Servers {
         if request.choice.is_some() || request.wishes.tls == Some(false) || request.wishes.low_wear == Some(true) {
             return Err(Exit::bad_args("--no-tls, --low-wear, --continue and --fresh are for a single server"));
         }
-        let Consent { dry_run, yes } = request.consent;
+        let Consent { dry_run, yes } = request.invocation.consent;
         let options =
             Options { ssh: Ssh::new(true, self.ssh_user.as_deref())?, yes, ..options(self.out.as_deref(), None, dry_run)? };
         let boards = if self.boards.is_empty() { Vec::new() } else { parse_boards(&self.boards)? };
@@ -188,7 +189,7 @@ impl Run for K3s {
                 Ok(agent::run(&name, argument.as_deref(), Duration::from_secs(wait.into()), &invocation(false, true)?)?)
             }
             Subcommand::Leave(Leave { boards, ssh, ssh_user, out, wait, dry_run, yes }) => {
-                Servers { boards, ssh, ssh_user, out }.run(&request(Direction::Leave, wait, Consent { dry_run, yes })?)
+                Servers { boards, ssh, ssh_user, out }.run(&request(Direction::Leave, wait, invocation(dry_run, yes)?)?)
             }
             Subcommand::Switch(args) => {
                 let continues = either(args.continues, args.fresh, "--continue and --fresh")?;
@@ -198,7 +199,7 @@ impl Run for K3s {
                         tls: either(args.tls, args.no_tls, "--tls and --no-tls")?,
                         low_wear: either(args.low_wear, args.no_low_wear, "--low-wear and --no-low-wear")?,
                     },
-                    ..request(Direction::Switch, args.wait, Consent { dry_run: args.dry_run, yes: args.yes })?
+                    ..request(Direction::Switch, args.wait, invocation(args.dry_run, args.yes)?)?
                 };
                 Servers { boards: args.boards, ssh: args.ssh, ssh_user: args.ssh_user, out: args.out }.run(&request)
             }
@@ -206,11 +207,11 @@ impl Run for K3s {
     }
 }
 
-fn request(command: Direction, wait: u32, consent: Consent) -> Result<SwitchArgs, Exit> {
+fn request(command: Direction, wait: u32, invocation: Invocation) -> Result<SwitchArgs, Exit> {
     if wait == 0 {
         return Err(Exit::bad_args("--wait must be at least one second"));
     }
-    Ok(SwitchArgs { command, consent, timeout: Duration::from_secs(wait.into()), choice: None, wishes: Wishes::default() })
+    Ok(SwitchArgs { command, invocation, timeout: Duration::from_secs(wait.into()), choice: None, wishes: Wishes::default() })
 }
 
 /// Whether the first of two opposite flags is given. `None` if neither is.

@@ -22,16 +22,17 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::{Service, k3s};
 use crate::board::machine::store::{self, Aside, Store, Summary};
+use crate::board::operation::Operation;
 use crate::board::restore::keep_aside;
 use crate::data_dir::DataDir;
 use crate::migrate::{self, EtcdMember, History, Options, Outcome};
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::terminal::progress::with_steps;
-use crate::terminal::{Result, choose, confirm, failure};
+use crate::terminal::{Plan, Result, choose, failure};
 
 /// Runs the command.
-pub fn run(node: &mut Node, request: &SwitchArgs) -> Result<()> {
-    let asks = request.consent.can_ask();
+pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Result<()> {
+    let asks = operation.consent.can_ask();
     let step = match plan::switch(&node.facts, request.choice, asks)? {
         Switch::Ask => plan::switch(&node.facts, Some(ask(node)?), asks)?,
         step => step,
@@ -39,15 +40,13 @@ pub fn run(node: &mut Node, request: &SwitchArgs) -> Result<()> {
     let proposal = Proposal::make(node, step, request.wishes, asks)?;
     let is_wanted = asks || request.wishes != Wishes::default();
     if has_work(node, &proposal, is_wanted)? {
-        proposal.report(node);
-        if !request.consent.is_given_to(&proposal.risks)? {
+        if !operation.agree(&proposal.describe(node))? {
             return Ok(());
         }
-        confirm("Go ahead?", !asks || !proposal.risks.is_empty())?;
         carry_out(node, &proposal, request.timeout)?;
     } else {
         println_lossy!("k3s is already set to use Bramble.");
-        if is_wanted && !request.consent.dry_run && node.facts.runs_on_store() && needs_tombstone(node) {
+        if is_wanted && node.facts.runs_on_store() && needs_tombstone(node) && operation.agree(&Plan::default())? {
             sqlite::retire(&node.k3s.sqlite_path())?;
         }
         if request.choice == Some(Choice::Fresh) && node.facts.is_installed() {

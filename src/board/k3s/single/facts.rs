@@ -21,7 +21,7 @@ use crate::terminal::{Result, failure};
 /// The address at which the embedded etcd serves its own k3s.
 pub const EMBEDDED_ETCD_URL: &str = "https://127.0.0.1:2379";
 
-/// The board as the command has found it. No second command can change it while this value exists.
+/// The board as the command has found it.
 pub struct Node {
     pub service: Service,
     pub k3s: Installation,

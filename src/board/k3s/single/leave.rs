@@ -10,24 +10,25 @@ use crate::board::k3s::model::journal::{Direction, Journal};
 use crate::board::k3s::model::report;
 use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::service::{Restart, k3s};
+use crate::board::operation::Operation;
 use crate::go::format_bytes;
 use crate::host::free_bytes;
 use crate::pending_file::parent;
-use crate::terminal::{Consent, Result, failure};
+use crate::terminal::{Plan, Result, failure};
 
 /// Runs the command.
-pub fn run(node: &Node, consent: Consent, timeout: Duration) -> Result<()> {
+pub fn run(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
     match plan::leave(&node.facts)? {
         Leave::Nothing => {
             println_lossy!("k3s already uses SQLite.");
             report::print_problem();
             Ok(())
         }
-        Leave::Export => export(node, consent, timeout),
-        Leave::Detach => detach(node, consent),
+        Leave::Export => export(node, operation, timeout),
+        Leave::Detach => detach(node, operation),
         Leave::Finish => {
-            println_lossy!("k3s already has its own datastore. Only the end of an interrupted command remains.");
-            if !consent.is_given_to(&[])? {
+            let line = "k3s already has its own datastore. Only the end of an interrupted command remains.";
+            if !operation.agree(&Plan::new(line))? {
                 return Ok(());
             }
             let journal = node.journal.clone().expect("a command was interrupted");
@@ -37,10 +38,10 @@ pub fn run(node: &Node, consent: Consent, timeout: Duration) -> Result<()> {
     }
 }
 
-fn detach(node: &Node, consent: Consent) -> Result<()> {
+fn detach(node: &Node, operation: &Operation) -> Result<()> {
     let drop_in = &node.k3s.drop_in;
-    println_escaped!("No k3s server runs on this board. Plan: remove Bramble's settings from {}.", drop_in.path.display());
-    if !consent.is_given_to(&[])? {
+    let line = format!("No k3s server runs on this board. Plan: remove Bramble's settings from {}.", drop_in.path.display());
+    if !operation.agree(&Plan::new(line))? {
         return Ok(());
     }
     // A store that holds a cluster stays closed.
@@ -57,16 +58,16 @@ fn detach(node: &Node, consent: Consent) -> Result<()> {
     node.journal.clone().map_or(Ok(()), Journal::remove)
 }
 
-fn export(node: &Node, consent: Consent, timeout: Duration) -> Result<()> {
+fn export(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
     let database = node.k3s.sqlite_path();
     if !sqlite::is_installed() {
-        return Err(failure(format!("the sqlite3 program is missing: {}", sqlite::INSTALL)).unchanged());
+        return Err(failure(format!("the sqlite3 program is missing: {}", sqlite::INSTALL)));
     }
-    println_escaped!(
+    let line = format!(
         "Plan: write Bramble's data to {}, start k3s on it, and turn bramble.service off. No data is deleted.",
         database.display()
     );
-    if !consent.is_given_to(&risks(node))? {
+    if !operation.agree(&Plan { risks: risks(node), ..Plan::new(line) })? {
         return Ok(());
     }
     let mut journal = Journal::new(Direction::Leave, false);

@@ -31,8 +31,8 @@ pub mod sqlite;
 use std::time::Duration;
 
 use super::model::handover::Handover;
-use crate::board::operation::{self, Kind};
-use crate::terminal::{Consent, Result, failure};
+use crate::board::operation::{self, Invocation, Kind};
+use crate::terminal::Result;
 use facts::Node;
 
 pub use crate::board::k3s::model::journal::Direction;
@@ -42,7 +42,7 @@ pub use plan::Choice;
 /// The arguments of either command.
 pub struct SwitchArgs {
     pub command: Direction,
-    pub consent: Consent,
+    pub invocation: Invocation,
     /// How long k3s may take to become ready and to write.
     pub timeout: Duration,
     pub choice: Option<Choice>,
@@ -52,17 +52,15 @@ pub struct SwitchArgs {
 impl SwitchArgs {
     /// Runs the command.
     pub fn run(&self) -> Result<()> {
-        if let Some(record) = Handover::read()? {
-            return Err(failure("a change of several servers has not finished")
-                .remedy(format!("Continue it with: {}", record.command_line())));
-        }
-        let _lock = operation::lock(Kind::Switch)?;
-        let mut node = Node::inspect()?;
-        let outcome = match self.command {
-            Direction::Switch => enter::run(&mut node, self),
-            Direction::Leave => leave::run(&node, self.consent, self.timeout),
-        };
-        crate::board::k3s::model::report::publish();
-        outcome
+        let kind = if self.choice == Some(Choice::Fresh) { Kind::Fresh } else { Kind::Switch };
+        operation::run(kind, None, &self.invocation, |operation| {
+            // Even a damaged record shows that the other servers are involved.
+            Handover::read()?;
+            let mut node = Node::inspect()?;
+            match self.command {
+                Direction::Switch => enter::run(&mut node, self, operation),
+                Direction::Leave => leave::run(&node, operation, self.timeout),
+            }
+        })
     }
 }

@@ -88,7 +88,7 @@ pub enum Leave {
 
 /// A refusal that names `section` of the manual's migration page.
 pub fn refusal(cause: &str, section: &str) -> CommandError {
-    failure(cause).unchanged().remedy(format!("See \"{section}\" in /usr/share/doc/bramble/docs/migration.md"))
+    failure(cause).remedy(format!("See \"{section}\" in /usr/share/doc/bramble/docs/migration.md"))
 }
 
 /// A refusal whose remedy is in the manual's table of refusals.
@@ -103,7 +103,7 @@ pub fn check_single_etcd(members: &[Member]) -> Result<()> {
     }
     let mut boards = Vec::from_iter(members.iter().map(board_of));
     boards.sort();
-    Err(failure(format!("k3s's embedded etcd has {} members", members.len())).unchanged().remedy(format!(
+    Err(failure(format!("k3s's embedded etcd has {} members", members.len())).remedy(format!(
         "For k3s with several servers, install Bramble on each, and run here or on a laptop: {}",
         Direction::Switch.line_for(&boards)
     )))
@@ -217,7 +217,7 @@ pub fn leave(facts: &K3sFacts) -> Result<Leave> {
         Datastore::Sqlite(_) => return Ok(Leave::Nothing),
         Datastore::Missing => return Err(refused(&format!("k3s is not connected to its data: run `{SWITCH}` first"))),
         Datastore::Bramble | Datastore::Etcd(_) | Datastore::None | Datastore::External(_) => {
-            return Err(failure("k3s on this board does not use Bramble").unchanged());
+            return Err(failure("k3s on this board does not use Bramble"));
         }
     }
     match (&facts.role, &facts.obstacle) {

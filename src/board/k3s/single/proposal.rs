@@ -26,7 +26,7 @@ use crate::go::format_bytes;
 use crate::host::volatility;
 use crate::migrate::{self, History};
 use crate::pending_file::parent;
-use crate::terminal::{Plan, Result};
+use crate::terminal::{Plan, Question, Result};
 
 /// A switch that has been checked, but not started.
 pub struct Proposal {
@@ -95,12 +95,12 @@ impl Proposal {
         replaces_store || is_resumed || self.tuning != node.service.tuning || !self.tuning.has_its_keys()
     }
 
-    /// Prints the plan.
-    pub fn report(&self, node: &Node) {
+    /// The plan. An owner at a terminal is always asked, because it then includes settings that no flag has named.
+    pub fn describe(&self, node: &Node) -> Plan {
         let uses = |own: &Own| format!("k3s uses {}, in {}.", node.facts.datastore.name(), own.path().display());
         let convert = "convert and compare k3s's data, start it on Bramble, and take a backup. The old data is kept.";
         let drop_in = node.k3s.drop_in.path.display();
-        let plan = match &self.step {
+        let headline = match &self.step {
             Switch::Adjust if node.journal.is_some() => {
                 "k3s is already set to use Bramble. Only the end of an interrupted command remains.".into()
             }
@@ -114,15 +114,11 @@ impl Proposal {
             Switch::Fresh(Some(own)) => format!("{}\nPlan: stop k3s, move Bramble's store aside, {convert}", uses(own)),
             Switch::Fresh(None) => "Plan: move Bramble's store and k3s's CAs aside, so that k3s founds a new cluster.".into(),
         };
-        for line in plan.lines() {
-            println_escaped!("{line}");
-        }
-        for detail in &self.details {
-            println_escaped!("- {detail}");
-        }
-        let mut files = Plan::default();
-        self.files.describe(&mut files);
-        files.print();
+        let lines = headline.lines().map(str::to_owned).chain(self.details.iter().map(|detail| format!("- {detail}"))).collect();
+        let question = if self.risks.is_empty() { Question::IfAttended } else { Question::IfRisky };
+        let mut plan = Plan { lines, risks: self.risks.clone(), question };
+        self.files.describe(&mut plan);
+        plan
     }
 
     fn data_dir<'a>(&'a self, node: &'a Node) -> &'a Path {

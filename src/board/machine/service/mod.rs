@@ -5,12 +5,11 @@ mod restart;
 pub mod tuning;
 mod unit;
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Instant;
 
-use super::folder::{self, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, ROSTER};
+use super::folder::{CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, ROSTER};
 use super::paths::{CLUSTER_DROP_IN, DEFAULT_DATA_DIR, DISK_VARIABLES};
 use super::store::{self, Aside};
 use crate::board::cluster::pki::certificates;
@@ -29,10 +28,7 @@ use unit::systemctl;
 pub use restart::Restart;
 pub use unit::{STARTING_STATUS, Unit, UnitState};
 
-/// The directory whose lock excludes a second command.
-const UNIT_DIR: &str = "/etc/systemd/system";
-
-/// `bramble.service`. Once it is opened, no second command can change it while this value exists.
+/// `bramble.service`. Only a command that holds the board's lock may change it.
 pub struct Service {
     /// The state in which the command has found the service.
     pub found: Unit,
@@ -46,17 +42,10 @@ pub struct Service {
     pub tls: Tls,
     /// The settings of `k3s switch`.
     pub tuning: Tuning,
-    lock: Option<File>,
 }
 
 impl Service {
-    /// Reads the settings on behalf of `command`, which needs root.
-    pub fn open(command: &str) -> Result<Service> {
-        let lock = lock(command)?;
-        Ok(Service { lock: Some(lock), ..Service::inspect()? })
-    }
-
-    /// Reads the settings for a caller that changes nothing.
+    /// Reads the state and the settings.
     pub fn inspect() -> Result<Service> {
         let mut service = Service::read(|_| true)?;
         let dir = Path::new(INSTALLED);
@@ -75,15 +64,8 @@ impl Service {
     pub fn reread(&mut self) -> Result<()> {
         let mut changed = Service::inspect()?;
         std::mem::swap(&mut changed.found, &mut self.found);
-        *self = Service { lock: self.lock.take(), ..changed };
+        *self = changed;
         Ok(())
-    }
-
-    /// Opens the service for a command that replaces its settings, which may therefore be invalid. Of `config`, only the
-    /// directories are the service's.
-    pub fn open_to_reconfigure(command: &str) -> Result<Service> {
-        let lock = lock(command)?;
-        Ok(Service { lock: Some(lock), ..Service::read(|name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name))? })
     }
 
     /// Like [`Service::inspect`], for a command that replaces the settings, which may therefore be invalid. Of `config`, only the
@@ -107,7 +89,7 @@ impl Service {
         if !config.data_dir.is_absolute() || config.wal_dir.as_ref().is_some_and(|dir| !dir.is_absolute()) {
             return Err(failure("bramble.service must set ETCD_DATA_DIR, and any ETCD_WAL_DIR, to an absolute path"));
         }
-        Ok(Service { found, config, environment, boards: None, tls: Tls::default(), tuning: Tuning::read()?, lock: None })
+        Ok(Service { found, config, environment, boards: None, tls: Tls::default(), tuning: Tuning::read()? })
     }
 
     /// Whether the certificates of `k3s switch --tls` are in force.
@@ -327,13 +309,4 @@ impl Service {
     pub fn probe_others(&self) -> Vec<Probe> {
         probe::all(&self.other_boards(), &self.tls).into_iter().flatten().collect()
     }
-}
-
-/// Excludes a second command on behalf of `command`, which needs root.
-fn lock(command: &str) -> Result<File> {
-    if !rustix::process::geteuid().is_root() {
-        return Err(failure(format!("{command} changes the service")).remedy("run it with sudo"));
-    }
-    // Without systemd, that is the cause to report.
-    folder::lock(Path::new(UNIT_DIR)).map_err(|error| Unit::query().err().unwrap_or(error))
 }
