@@ -172,9 +172,8 @@ impl Servers {
         if request.choice.is_some() || request.wishes.tls == Some(false) || request.wishes.low_wear == Some(true) {
             return Err(Exit::bad_args("--no-tls, --low-wear, --continue and --fresh are for a single server"));
         }
-        let Consent { dry_run, yes } = request.invocation.consent;
-        let options =
-            Options { ssh: Ssh::new(true, self.ssh_user.as_deref())?, yes, ..options(self.out.as_deref(), None, dry_run)? };
+        let ssh = Ssh::new(true, self.ssh_user.as_deref())?;
+        let options = Options { ssh, ..options(self.out.as_deref(), None, request.invocation.consent)? };
         let boards = if self.boards.is_empty() { Vec::new() } else { parse_boards(&self.boards)? };
         Ok(coordinator::run(request.command, boards, &options, request.timeout)?)
     }

@@ -30,4 +30,4 @@ mod prompt;
 
 pub(crate) use error::{CommandError, Result, failure, misuse};
 pub use exit::Exit;
-pub use prompt::{Consent, DRY_RUN, Plan, Question, choose, confirm, confirm_unless_flag, label};
+pub use prompt::{Consent, Plan, Question, choose, label};

@@ -62,7 +62,7 @@ impl Consent {
     pub fn agree(self, plan: &Plan) -> Result<bool> {
         plan.print();
         match &plan.question {
-            _ if self.dry_run => println_lossy!("{DRY_RUN}"),
+            _ if self.dry_run => println_lossy!("Dry run: nothing was changed."),
             Question::IfRisky => confirm("Go ahead?", self.yes || plan.risks.is_empty())?,
             Question::IfAttended => confirm("Go ahead?", !self.can_ask())?,
             Question::Always(question) => confirm(question, self.yes)?,
@@ -74,18 +74,6 @@ impl Consent {
     /// Whether an operator is there to answer questions.
     pub fn can_ask(self) -> bool {
         !self.yes && stdin().is_terminal()
-    }
-
-    /// Prints the `risks` of a plan, and asks if there are any. Returns false for a dry run, and fails if the operator declines.
-    pub fn is_given_to(self, risks: &[String]) -> Result<bool> {
-        for risk in risks {
-            println_escaped!("Warning: {risk}.");
-        }
-        if self.dry_run {
-            println_lossy!("{DRY_RUN}");
-            return Ok(false);
-        }
-        confirm("Go ahead?", self.yes || risks.is_empty()).map(|()| true)
     }
 }
 
@@ -100,16 +88,13 @@ pub fn choose(count: usize) -> Result<usize> {
     (0..count).find(|index| label(*index).eq_ignore_ascii_case(&answer)).ok_or_else(|| failure("none was chosen").unchanged())
 }
 
-/// The last line of a command with `--dry-run`.
-pub const DRY_RUN: &str = "Dry run: nothing was changed.";
-
 /// Asks `question` on the terminal, unless `yes` has answered it. Fails unless the answer is yes.
-pub fn confirm(question: &str, yes: bool) -> Result<()> {
+fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes { Ok(()) } else { confirm_unless_flag(question, "--yes") }
 }
 
 /// Asks `question` on the terminal, and fails unless the answer is yes. Without a terminal, the error recommends `flag`.
-pub fn confirm_unless_flag(question: &str, flag: &str) -> Result<()> {
+fn confirm_unless_flag(question: &str, flag: &str) -> Result<()> {
     if !stdin().is_terminal() {
         return Err(failure("there is no terminal on which to confirm this")
             .unchanged()

@@ -16,7 +16,7 @@ use crate::escape::shell_word;
 use crate::finding::Finding;
 use crate::finding::Severity::{self, Warning};
 use crate::server::UNFINISHED_COMMANDS;
-use crate::terminal::{Result, failure};
+use crate::terminal::{CommandError, Result, failure};
 
 /// The commands that leave a note, in the order in which to continue them.
 const NOTED: [Kind; 6] = [Kind::Disk, Kind::Restore, Kind::Recover, Kind::Rejoin, Kind::Install, Kind::Backup];
@@ -85,13 +85,17 @@ pub(super) fn admit(kind: Kind) -> Result<()> {
         is_cluster_member: Path::new(CLUSTER_DROP_IN).exists(),
     };
     if let Some(pending) = all.iter().find(|pending| !pending.progress.admits(kind, situation)) {
-        let remedy = format!("{}. Otherwise, continue it with: {}", pending.way_out(&service.config.data_dir), pending.line);
-        return Err(failure("an earlier command has not finished").remedy(remedy));
+        return Err(refusal(&pending.way_out(&service.config.data_dir), &pending.line));
     }
     for pending in &all {
         println_escaped!("Note: `{}` was interrupted.", pending.line);
     }
     Ok(())
+}
+
+/// The error for an unfinished command, which `line` continues. `way_out` is the sentence for an owner who cannot run that.
+pub fn refusal(way_out: &str, line: &str) -> CommandError {
+    failure("an earlier command has not finished").unchanged().remedy(format!("{way_out}. Otherwise, continue it with: {line}"))
 }
 
 /// Removes the records of these commands. If a power cut undoes this, their next run merely repeats its last step.

@@ -10,6 +10,7 @@ use crate::board::k3s::several::grow;
 use crate::board::remote::ssh::Ssh;
 use crate::config::lossless;
 use crate::ctl::Exit;
+use crate::terminal::Consent;
 
 /// The default of `--out`.
 const DEFAULT_DIR: &str = "bramble-cluster";
@@ -48,7 +49,8 @@ macro_rules! folder_command {
             /// Runs `command` with the shared options.
             pub fn run(&self, command: &Command) -> Result<(), Exit> {
                 let ssh = Ssh::new(self.ssh, self.ssh_user.as_deref())?;
-                run(command, &Options { ssh, yes: self.yes, ..options(self.out.as_deref(), self.days, self.dry_run)? })
+                let consent = Consent { dry_run: self.dry_run, yes: self.yes };
+                run(command, &Options { ssh, ..options(self.out.as_deref(), self.days, consent)? })
             }
         }
     };
@@ -173,7 +175,7 @@ pub struct Client {
 impl Client {
     /// Validates the options.
     pub fn options(&self) -> Result<Options, Exit> {
-        options(self.out.as_deref(), self.days, self.dry_run)
+        options(self.out.as_deref(), self.days, Consent { dry_run: self.dry_run, yes: false })
     }
 }
 
@@ -186,11 +188,11 @@ fn run(command: &Command, options: &Options) -> Result<(), Exit> {
 }
 
 /// Validates `--out` and `--days`.
-pub fn options(out: Option<&str>, days: Option<u16>, dry_run: bool) -> Result<Options, Exit> {
+pub fn options(out: Option<&str>, days: Option<u16>, consent: Consent) -> Result<Options, Exit> {
     match (out.unwrap_or(DEFAULT_DIR), days.unwrap_or(DEFAULT_DAYS)) {
         ("", _) => Err(Exit::bad_args("--out must name a directory")),
         (_, 0) => Err(Exit::bad_args("--days must be at least 1")),
-        (dir, days) => Ok(Options { dir: lossless::path(dir), days, ssh: Ssh::default(), dry_run, yes: false }),
+        (dir, days) => Ok(Options { dir: lossless::path(dir), days, ssh: Ssh::default(), consent }),
     }
 }
 

@@ -5,7 +5,7 @@ use crate::board::cluster::pki::certificates::{CLIENT_NAME, GATEWAY_CERT};
 use crate::board::cluster::pki::client_folder::{folder_name, is_name};
 use crate::board::machine::folder::CLIENT_CERT;
 use crate::go::quote;
-use crate::terminal::{DRY_RUN, Result, misuse};
+use crate::terminal::{Plan, Result, misuse};
 
 /// Writes the folder of the client `name`. If it exists, it keeps its key and gets new certificates.
 pub fn issue(options: &Options, name: &str) -> Result<()> {
@@ -19,9 +19,8 @@ pub fn issue(options: &Options, name: &str) -> Result<()> {
         return Err(misuse(format!("{name} is the name of a board")).remedy("give the client another name"));
     }
     let dir = options.dir.join(folder_name(name));
-    if options.dry_run {
-        println_escaped!("This would write {}. {DRY_RUN}", dir.display());
-        return Ok(());
+    if options.consent.dry_run {
+        return options.consent.agree(&Plan::new(format!("This would write {}.", dir.display()))).map(drop);
     }
     let mut directory = workspace.directory.clone();
     directory.clients.retain(|client| client != name);

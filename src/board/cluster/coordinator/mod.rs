@@ -19,9 +19,12 @@ pub mod survey;
 pub mod workspace;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 
 use super::pki::roster::Board;
-use crate::terminal::{DRY_RUN, Result, confirm};
+use crate::board::k3s::model::handover::IF_LOST;
+use crate::board::operation::pending;
+use crate::terminal::{CommandError, Plan, Question, Result};
 use facts::Survey;
 use plan::Command;
 use steps::Steps;
@@ -37,34 +40,35 @@ pub struct Surveyed {
 /// Runs a command.
 pub fn run(command: &Command, options: &Options) -> Result<Surveyed> {
     let mut workspace = Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
-    let with_k3s = RefCell::new(Vec::new());
+    let traces = RefCell::new(BTreeMap::new());
     let inspect = |address: &str| {
-        let (machine, has_k3s) = survey::inspect(&options.ssh, address);
-        if has_k3s {
-            with_k3s.borrow_mut().push(address.to_owned());
-        }
+        let (machine, k3s) = survey::inspect(&options.ssh, address);
+        traces.borrow_mut().insert(address.to_owned(), k3s);
         println_escaped!("{address}: {}", survey::describe(&machine));
         machine
     };
     let directory = &workspace.directory;
     let survey =
         if options.ssh.is_enabled { survey::explore(command.addresses(directory), directory, &inspect) } else { Survey::new() };
-    let rollout = plan::plan(command, directory, &survey)?;
-    for line in rollout.notes.iter().flat_map(|note| note.lines()) {
-        println_escaped!("{line}");
+    let traces = traces.take();
+    // The boards would refuse too, but only after the directory has changed.
+    if let Some(record) = traces.values().flat_map(|k3s| &k3s.handover).find(|record| !record.stage.runs_bramble()) {
+        return Err(pending::refusal(IF_LOST, &record.command_line()));
     }
+    let rollout = plan::plan(command, directory, &survey).map_err(CommandError::unchanged)?;
+    let lines = rollout.notes.iter().flat_map(|note| note.lines()).map(str::to_owned).collect();
+    let question = rollout.question.map_or(Question::IfRisky, |question| Question::Always(question.into()));
+    let mut plan = Plan { lines, risks: Vec::new(), question };
     let steps = Steps { rollout: &rollout, options };
-    if options.dry_run {
-        steps.describe();
-        println_lossy!("{DRY_RUN}");
-        return Ok(Surveyed::default());
+    if options.consent.dry_run {
+        steps.describe(&mut plan);
     }
-    if let Some(question) = rollout.question {
-        confirm(question, options.yes)?;
+    if !options.consent.agree(&plan)? {
+        return Ok(Surveyed::default());
     }
     workspace.save(rollout.directory.clone(), &rollout.renewed)?;
     steps.take()?;
-    let (k3s_servers, others) =
-        rollout.directory.record.roster.boards.into_iter().partition(|board| with_k3s.borrow().contains(&board.addresses[0]));
+    let is_server = |board: &Board| traces.get(&board.addresses[0]).is_some_and(|k3s| k3s.is_server);
+    let (k3s_servers, others) = rollout.directory.record.roster.boards.into_iter().partition(is_server);
     Ok(Surveyed { k3s_servers, others })
 }

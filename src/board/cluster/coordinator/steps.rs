@@ -4,7 +4,7 @@ use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
 use crate::board::machine::folder::{INSTALLED, ROSTER};
 use crate::escape::shell_word;
-use crate::terminal::{Result, failure};
+use crate::terminal::{Plan, Result, failure};
 
 /// Stops the service of a removed board for good. Its store stays in place.
 const DISABLE: &str = "systemctl disable --now bramble";
@@ -17,18 +17,18 @@ pub struct Steps<'a> {
 
 impl Steps<'_> {
     /// Says what the steps would do.
-    pub fn describe(&self) {
+    pub fn describe(&self, plan: &mut Plan) {
         let boards =
             self.rollout.directory.record.roster.join(" ", &|board| format!("{}={}", board.name, board.addresses.join(",")));
-        println_lossy!("The boards would be: {boards}");
+        plan.say(format!("The boards would be: {boards}"));
         for install in &self.rollout.installs {
-            println_lossy!("Would install: {}{}", install.board.name, self.flags(install));
+            plan.say(format!("Would install: {}{}", install.board.name, self.flags(install)));
         }
         for board in &self.rollout.disabled {
-            println_lossy!("Would disable bramble.service on {}", board.name);
+            plan.say(format!("Would disable bramble.service on {}", board.name));
         }
         for gap in &self.rollout.gaps {
-            println_escaped!("Warning: {gap}.");
+            plan.say(format!("Warning: {gap}."));
         }
     }
 
@@ -69,7 +69,10 @@ impl Steps<'_> {
             let host = &install.board.addresses[0];
             println_lossy!("\nInstalling the folder of {name} on {host}.");
             let outcome = self.options.ssh.install(host, &self.options.dir.join(name), &self.flags(install));
-            outcome.map_err(|why| failures.push(format!("cannot install the folder of {name}: {why}"))).is_ok()
+            if let Err(why) = &outcome {
+                failures.push(format!("cannot install the folder of {name}: {why}"));
+            }
+            outcome.is_ok()
         });
         if remaining.iter().all(|install| install.on_failure == OnFailure::Warn) {
             for failure in &failures {
@@ -88,7 +91,7 @@ impl Steps<'_> {
         let switches = [
             (install.new_cluster, " --new-cluster"),
             (install.no_wait, " --no-wait"),
-            (install.is_new && self.options.yes, " --yes"),
+            (install.is_new && self.options.consent.yes, " --yes"),
         ];
         let switches = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag.to_owned());
         switches.chain(install.remove.iter().map(|name| format!(" --remove {name}"))).collect()

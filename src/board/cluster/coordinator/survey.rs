@@ -7,8 +7,9 @@ use super::facts::{Card, Directory, Machine, MemberView, Survey};
 use crate::board::cluster::pki::certificates::certified_key;
 use crate::board::cluster::pki::record::Record;
 use crate::board::cluster::pki::roster::parse_address;
+use crate::board::k3s::model::handover::Handover;
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, INSTALLED, MEMBER_CERT};
-use crate::board::machine::paths::{CLUSTER_DROP_IN, TUNING_DROP_IN};
+use crate::board::machine::paths::{CLUSTER_DROP_IN, HANDOVER_JOURNAL, TUNING_DROP_IN};
 use crate::board::machine::service::Unit;
 use crate::board::machine::service::k3s::UNIT_DIRS;
 use crate::board::machine::service::tuning::TLS_DIRECTIVE;
@@ -51,12 +52,22 @@ pub fn explore(addresses: Vec<String>, directory: &Directory, inspect: &dyn Fn(&
     survey
 }
 
-/// Inspects one address. Also returns whether it has `k3s.service`.
-pub fn inspect(ssh: &Ssh, address: &str) -> (Machine, bool) {
-    match ssh.output_of(address, &script()) {
-        Ok(output) => (parse(&output), has_part(&output, "k3s")),
-        Err(why) => (Machine::Unreachable(why), false),
-    }
+/// The facts about k3s on a machine.
+#[derive(Default)]
+pub struct K3sTraces {
+    pub is_server: bool,
+    /// The record of an unfinished change of several servers.
+    pub handover: Option<Handover>,
+}
+
+/// Inspects one address.
+pub fn inspect(ssh: &Ssh, address: &str) -> (Machine, K3sTraces) {
+    let output = &match ssh.output_of(address, &script()) {
+        Ok(output) => output,
+        Err(why) => return (Machine::Unreachable(why), K3sTraces::default()),
+    };
+    let handover = Handover::parse(part(output, "handover")).ok();
+    (parse(output), K3sTraces { is_server: has_part(output, "k3s"), handover })
 }
 
 /// One line about a machine, which follows its address.
@@ -94,6 +105,7 @@ part unit; printf '%s\n' "$unit"
 part status
 case $unit in *SubState=running*) bramble status -w json --endpoints="${{url:-http://127.0.0.1:2381}}" ;; esac
 for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
+part handover; cat {HANDOVER_JOURNAL}
 part end
 }} </dev/null 2>/dev/null
 "#
@@ -101,8 +113,7 @@ part end
 }
 
 fn parse(output: &str) -> Machine {
-    let part =
-        |name: &str| output.split(PART).skip(1).find_map(|part| part.strip_prefix(name)?.strip_prefix('\n')).unwrap_or_default();
+    let part = |name: &str| part(output, name);
     let unit = Unit::parse(part("unit").to_owned());
     if unit.property("LoadState") == "not-found" {
         return Machine::Unreachable("Bramble's package is not installed".into());
@@ -126,4 +137,8 @@ fn parse(output: &str) -> Machine {
 
 fn has_part(output: &str, name: &str) -> bool {
     output.contains(&format!("{PART}{name}\n"))
+}
+
+fn part<'a>(output: &'a str, name: &str) -> &'a str {
+    output.split(PART).skip(1).find_map(|part| part.strip_prefix(name)?.strip_prefix('\n')).unwrap_or_default()
 }

@@ -22,7 +22,7 @@ use crate::board::machine::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, 
 use crate::board::remote::ssh::Ssh;
 use crate::error::Fault;
 use crate::net::tls::key_list::Fingerprint;
-use crate::terminal::{Result, failure};
+use crate::terminal::{Consent, Result, failure};
 
 /// Marks the folder of a board in [`Directory::vacant`].
 const VACANT: &str = "vacant";
@@ -34,9 +34,7 @@ pub struct Options {
     /// The validity of the certificates to issue.
     pub days: u16,
     pub ssh: Ssh,
-    pub dry_run: bool,
-    /// Whether the operator has answered all questions in advance.
-    pub yes: bool,
+    pub consent: Consent,
 }
 
 /// The directory. It is locked if it exists.

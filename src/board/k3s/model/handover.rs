@@ -124,7 +124,8 @@ impl Handover {
         Ok(Some(record))
     }
 
-    fn parse(text: &str) -> Result<Handover> {
+    /// Parses the text of a record.
+    pub fn parse(text: &str) -> Result<Handover> {
         let record = serde_json::from_str(text).ok().filter(|record: &Handover| record.version == FORMAT_VERSION);
         record.ok_or_else(|| {
             failure(format!("{HANDOVER_JOURNAL}, the record of an interrupted `bramble k3s`, is damaged or too new"))

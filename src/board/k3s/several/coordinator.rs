@@ -15,7 +15,7 @@ use crate::board::k3s::model::handover::{Handover, Stage};
 use crate::board::k3s::model::journal::Direction;
 use crate::board::machine::folder::INSTALLED;
 use crate::board::remote::ssh::folder_files;
-use crate::terminal::{CommandError, Consent, Plan, Result, failure, misuse};
+use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 
 /// One run of a command.
 struct Coordinator<'a> {
@@ -59,7 +59,7 @@ pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: 
             workspace,
         ));
     }
-    if !(Consent { dry_run: options.dry_run, yes: options.yes }).agree(&coordinator.describe(goal))? {
+    if !options.consent.agree(&coordinator.describe(goal))? {
         return Ok(());
     }
     coordinator.claim()?;
