@@ -224,16 +224,26 @@ pub fn ask_for_bootstrap(service: &Service) -> Result<Option<Bootstrap>, String>
     Ok(found.kvs.iter().filter_map(|row| Bootstrap::parse(&row.key, &row.value, row.mod_revision)).max())
 }
 
-/// Reads the first keys with `prefix` from the running service. It needs no quorum.
-pub fn list(service: &Service, prefix: &str, options: RangeRequest) -> Result<RangeResponse, String> {
-    let key = prefix.to_owned().into();
+/// The first keys with `prefix` that the running service has written after `revision`, without that prefix.
+pub fn written_after(service: &Service, prefix: &str, revision: i64) -> Vec<String> {
+    let newer = RangeRequest { min_mod_revision: revision + 1, keys_only: true, ..RangeRequest::default() };
+    let found = list(service, prefix, newer).unwrap_or_default().kvs;
+    found.iter().map(|row| String::from_utf8_lossy(&row.key[prefix.len()..]).into_owned()).collect()
+}
+
+/// The request for the first keys with `prefix`. It needs no quorum.
+pub fn prefix_request(prefix: &str, options: RangeRequest) -> RangeRequest {
     let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
-    let request = RangeRequest { key, range_end, limit: MAX_KEYS, serializable: true, ..options };
+    RangeRequest { key: prefix.to_owned().into(), range_end, limit: MAX_KEYS, serializable: true, ..options }
+}
+
+fn list(service: &Service, prefix: &str, options: RangeRequest) -> Result<RangeResponse, String> {
     // While the service is down, k3s's embedded etcd may have its port.
     if !service.is_running() {
         return Err("bramble.service is not running".into());
     }
-    probe::connect(&service.local_target().url, &service.tls)?.call_blocking(&request, REQUEST_TIMEOUT).map_err(describe)
+    let mut client = probe::connect(&service.local_target().url, &service.tls)?;
+    client.call_blocking(&prefix_request(prefix, options), REQUEST_TIMEOUT).map_err(describe)
 }
 
 fn count(service: &Service, prefix: &str) -> Result<i64, String> {

@@ -8,6 +8,7 @@ use super::journal::Direction;
 use crate::board::machine::folder;
 use crate::board::machine::paths::{HANDOVER_DIR, HANDOVER_JOURNAL, HOLD};
 use crate::board::machine::service::k3s;
+use crate::migrate::EtcdMember;
 use crate::terminal::{Result, failure};
 
 const FORMAT_VERSION: u32 = 1;
@@ -71,6 +72,12 @@ pub struct LogEnd {
     pub is_unchanged: bool,
 }
 
+impl LogEnd {
+    pub fn of_etcd(etcd: &EtcdMember) -> LogEnd {
+        LogEnd { term: etcd.last_entry().term.0, index: etcd.last_entry().index.0, ..LogEnd::default() }
+    }
+}
+
 /// The record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
@@ -115,13 +122,16 @@ impl Handover {
         match record.stage {
             _ if is_held() => {}
             Stage::Held | Stage::Converted => record.stage = Stage::Prepared,
-            Stage::Installed | Stage::Paused | Stage::Drained => {
-                record = Handover { stage: Stage::Started, has_served: true, ..record }
-            }
+            Stage::Installed | Stage::Paused | Stage::Drained => record = record.into_started(),
             Stage::Restored => record.stage = Stage::Releasing,
             _ => {}
         }
         Ok(Some(record))
+    }
+
+    /// The record of a board on which k3s may have used Bramble, without a step having started it.
+    pub fn into_started(self) -> Handover {
+        Handover { stage: Stage::Started, has_served: true, ..self }
     }
 
     /// Parses the text of a record.

@@ -90,9 +90,9 @@ fn serve() -> Result<()> {
             }
             AgentRequest::Claim if !has_claimed => {
                 has_claimed = true;
-                respond(claim().and_then(|()| inspect::record()));
+                respond(claim().and_then(|()| inspect::verified_record()));
             }
-            AgentRequest::Claim => respond(check_claim().and_then(|()| inspect::record())),
+            AgentRequest::Claim => respond(check_claim().and_then(|()| inspect::verified_record())),
             AgentRequest::Take { step, wait_secs } => {
                 let take = |operation: &Operation| take(&step, Duration::from_secs(wait_secs), operation);
                 respond(check_claim().and_then(|()| operation::run(Kind::Servers, None, invocation, take)));
@@ -127,7 +127,7 @@ fn check_claim() -> Result<()> {
 }
 
 fn take(step: &Step, timeout: Duration, operation: &Operation) -> Result<Handover> {
-    let record = &mut inspect::record()?;
+    let record = &mut inspect::verified_record()?;
     if !step.stages().contains(&record.stage) {
         let needed = Vec::from_iter(step.stages().iter().copied().map(stage_name)).join(" or ");
         return Err(failure(format!("this board's stage is {}, and the step needs {needed}", stage_name(record.stage))));

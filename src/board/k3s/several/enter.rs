@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::inspect::propose;
+use super::inspect::{lock_held_etcd, propose};
 use super::protocol::argument;
 use crate::backup::{Encoding, SnapshotWriter, Target, save, scratch_dir};
 use crate::board::cluster::member::install;
@@ -31,7 +31,6 @@ use crate::data_dir::DataDir;
 use crate::host::crc32c::crc32c;
 use crate::migrate::{self, EtcdMember, Outcome};
 use crate::net::local::is_local;
-use crate::pb::etcdserverpb::RangeRequest;
 use crate::server::offline::StoppedMember;
 use crate::terminal::{Result, failure};
 
@@ -103,12 +102,11 @@ pub fn hold(record: &mut Handover) -> Result<()> {
     if etcd.members().len() != record.boards.len() {
         return Err(failure("etcd's members have changed since the boards were prepared"));
     }
-    let last = etcd.last_entry();
     if let Some(place) = &proposal.place {
         relocate_without_store(place, service)?;
     }
     proposal.tuning.without_busy_listener().write(service)?;
-    record.log_end = Some(LogEnd { term: last.term.0, index: last.index.0, ..LogEnd::default() });
+    record.log_end = Some(LogEnd::of_etcd(&etcd));
     record.etcd_member = Some(store::first_unused(&member, "old"));
     record.enter(Stage::Held)
 }
@@ -152,6 +150,7 @@ pub fn convert(record: &mut Handover) -> Result<()> {
 pub fn retire(record: &mut Handover) -> Result<()> {
     let service = Service::inspect()?;
     let k3s = Installation::read()?;
+    let _etcd = lock_held_etcd(record)?;
     // Bramble takes etcd's address. `cluster install` adds the other members and the certificates.
     k3s.drop_in.write(&k3s.drop_in.with_endpoint(EMBEDDED_ETCD_URL))?;
     if let (Datastore::Etcd(dir), Some(kept)) = (k3s.datastore(&service), &record.etcd_member) {
@@ -193,11 +192,7 @@ pub fn start(record: &mut Handover, timeout: Duration) -> Result<()> {
 
 /// Whether this board's API server or kubelet has renewed its lease after `revision`.
 fn has_written(service: &Service, settings: &Settings, revision: i64) -> bool {
-    let newer = RangeRequest { min_mod_revision: revision + 1, keys_only: true, ..RangeRequest::default() };
-    let renewed = |prefix: &str| {
-        let found = facts::list(service, prefix, newer.clone()).unwrap_or_default().kvs;
-        Vec::from_iter(found.iter().map(|row| String::from_utf8_lossy(&row.key[prefix.len()..]).into_owned()))
-    };
+    let renewed = |prefix: &str| facts::written_after(service, prefix, revision);
     let is_own = |address: &String| {
         let mut named = ["advertise-address", "node-external-ip"].into_iter().flat_map(|name| settings.list(name, None));
         address.parse().is_ok_and(is_local) || named.any(|setting| setting.value.split(',').any(|own| own == address))

@@ -8,8 +8,8 @@ use crate::board::cluster::member::install::check_is_this_board;
 use crate::board::cluster::pki::roster::Board;
 use crate::board::k3s::model::config::{ENDPOINT, Origin, Settings};
 use crate::board::k3s::model::datastore::Datastore;
-use crate::board::k3s::model::facts::API_SERVERS;
-use crate::board::k3s::model::handover::{Handover, Stage};
+use crate::board::k3s::model::facts::{self, API_SERVERS};
+use crate::board::k3s::model::handover::{Handover, LogEnd, Stage};
 use crate::board::k3s::model::installation::{Installation, Role};
 use crate::board::k3s::model::journal::Direction;
 use crate::board::k3s::model::token::Fit;
@@ -21,9 +21,11 @@ use crate::board::machine::service::Service;
 use crate::board::remote::membership::{REQUEST_TIMEOUT, describe, resolve};
 use crate::board::remote::probe;
 use crate::config::{Tls, Url};
+use crate::data_dir::DataDir;
 use crate::go::format_bytes;
 use crate::host::crc32c::crc32c;
 use crate::host::free_bytes;
+use crate::migrate::EtcdMember;
 use crate::pb::etcdserverpb::{Member, MemberListRequest, RangeRequest, StatusRequest};
 use crate::server::BOOTSTRAP;
 use crate::terminal::{Result, failure};
@@ -48,6 +50,39 @@ pub fn record() -> Result<Handover> {
     })
 }
 
+/// Like [`record`], with the stage that is safe if k3s has run in spite of the hold, as it can outside its unit.
+pub fn verified_record() -> Result<Handover> {
+    let mut record = record()?;
+    match record.stage {
+        Stage::Held | Stage::Converted if lock_held_etcd(&record).is_err() => record.stage = Stage::Prepared,
+        Stage::Installed if !record.has_served && record.converted.is_some_and(has_keys_after) => {
+            record = record.into_started();
+        }
+        // k3s removes this flag at its first start after the restore.
+        Stage::Restored if !Installation::read()?.settings.server_dir().join("db/reset-flag").exists() => {
+            record.stage = Stage::Releasing;
+        }
+        _ => {}
+    }
+    Ok(record)
+}
+
+/// Keeps the embedded etcd from starting, unless it is retired. Fails if it runs, or if its log no longer ends as `record` says.
+pub fn lock_held_etcd(record: &Handover) -> Result<Option<EtcdMember>> {
+    let service = Service::inspect()?;
+    let Datastore::Etcd(dir) = Installation::read()?.datastore(&service) else { return Ok(None) };
+    let etcd = EtcdMember::open(&DataDir::at(&dir).member, None, &service.config)?;
+    if record.log_end == Some(LogEnd::of_etcd(&etcd)) {
+        Ok(Some(etcd))
+    } else {
+        Err(failure("etcd has run since k3s was stopped"))
+    }
+}
+
+fn has_keys_after(revision: i64) -> bool {
+    Service::inspect().is_ok_and(|service| !facts::written_after(&service, "/", revision).is_empty())
+}
+
 /// Like [`report`], for boards as the command line names them.
 pub fn named(boards: &[String], this: usize) -> Result<Report> {
     let boards: Vec<Board> = boards.iter().map(|text| Board::parse(text)).collect::<Result<_, _>>().map_err(failure)?;
@@ -64,7 +99,7 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
     let server = matches!(k3s.role, Role::Server(_)).then(|| describe_server(&k3s, boards, this)).transpose()?;
     let is_led_elsewhere = server.as_ref().is_some_and(|server| server.follows.is_none());
     let mut report =
-        Report { record: record()?, server, membership: None, obstacle: None, details: Vec::new(), risks: Vec::new() };
+        Report { record: verified_record()?, server, membership: None, obstacle: None, details: Vec::new(), risks: Vec::new() };
     if let Some(url) = fixed_server(&k3s.settings).filter(|_| is_led_elsewhere) {
         report.risks.push(format!(
             "k3s's setting `server` names {url}, which is none of the other boards. Unless that leads to any server that is up, remove \
@@ -165,14 +200,7 @@ fn ask_datastore(node: &Node, url: &str, tls: &Tls, name: fn(&Member) -> String)
     let listed =
         client.call_blocking(&MemberListRequest { linearizable: false }, REQUEST_TIMEOUT).map_err(describe).map_err(silent)?;
     let mut keys = |prefix: &str| {
-        let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
-        let request = RangeRequest {
-            key: prefix.to_owned().into(),
-            range_end,
-            keys_only: true,
-            serializable: true,
-            ..RangeRequest::default()
-        };
+        let request = facts::prefix_request(prefix, RangeRequest { keys_only: true, ..RangeRequest::default() });
         client.call_blocking(&request, REQUEST_TIMEOUT).map(|found| found.kvs).map_err(describe).map_err(silent)
     };
     let settings = &node.k3s.settings;

@@ -146,6 +146,9 @@ impl Boards<'_> {
         if is_returning(self.0) || self.can_revert() {
             return Ok(self.round(Step::Revert).or_else(|| self.round(Step::Release)));
         }
+        if self.any(&[Stage::Retired]) {
+            return Err("k3s has used Bramble before all boards have joined it, so the switch must be completed first".into());
+        }
         let converted = self.0.iter().filter_map(|report| report.record.converted).max();
         if let Some(round) = self.round(Step::Pause).or_else(|| self.round(Step::Drain(converted))) {
             return Ok(Some(round));

@@ -26,7 +26,6 @@ use crate::board::operation::Operation;
 use crate::board::restore::keep_aside;
 use crate::data_dir::DataDir;
 use crate::migrate::{self, EtcdMember, History, Options, Outcome};
-use crate::pb::etcdserverpb::RangeRequest;
 use crate::terminal::progress::with_steps;
 use crate::terminal::{Plan, Result, choose, failure};
 
@@ -225,8 +224,7 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
     }
     k3s::start()?;
     println_lossy!("Waiting for k3s to become ready and to write, for at most {timeout:?}.");
-    let newer = RangeRequest { min_mod_revision: revision + 1, keys_only: true, ..RangeRequest::default() };
-    match k3s::wait_until(timeout, &|| facts::list(service, "/", newer.clone()).is_ok_and(|found| !found.kvs.is_empty())) {
+    match k3s::wait_until(timeout, &|| !facts::written_after(service, "/", revision).is_empty()) {
         true => Ok(()),
         false => {
             Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).remedy("see `sudo journalctl -u k3s`"))
