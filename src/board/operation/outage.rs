@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::pending::{self, Pending};
 use crate::board::k3s::model::datastore::Datastore;
-use crate::board::k3s::model::facts::StoreKind;
+use crate::board::k3s::model::facts::{K3sFacts, StoreKind};
 use crate::board::k3s::model::report::Assessment;
 use crate::board::k3s::model::state::SWITCH;
 use crate::board::machine::mounts::Mounts;
@@ -34,14 +34,17 @@ pub fn causes(unit: &Unit) -> Vec<Finding> {
 
 /// Why a stopped service is not simply to be started: k3s has a datastore of its own. Only root can see that.
 pub fn unused_service() -> Option<Finding> {
-    let facts = Assessment::take().ok()?.facts.filter(|facts| facts.is_installed() && facts.is_local)?;
+    let facts = Assessment::take().ok()?.facts.filter(K3sFacts::is_installed)?;
     let advice = match facts.datastore {
         Datastore::Etcd(_) => "Do not start it, because it would take etcd's ports",
-        Datastore::Sqlite(_) if facts.store.kind == StoreKind::Empty => "Nothing is wrong, unless k3s should use Bramble",
+        Datastore::Sqlite(_) if facts.is_local && facts.store.kind == StoreKind::Empty => {
+            "Nothing is wrong, unless k3s should use Bramble"
+        }
         _ => return None,
     };
+    let command = if facts.store.kind == StoreKind::Shared { "bramble k3s leave --ssh" } else { SWITCH };
     let message = format!("bramble.service is off, and k3s uses {}. {advice}.", facts.datastore.name());
-    Some(Finding::new("service-stopped", Note, message).run(SWITCH.to_owned()))
+    Some(Finding::new("service-stopped", Note, message).run(command.to_owned()))
 }
 
 /// Why a starting member waits in vain for the others.

@@ -76,7 +76,7 @@ impl World {
         let report = |at: usize| {
             let has_reached = Some(if self.boards[at].etcd.is_some() { Direction::Leave } else { Direction::Switch });
             let server = Some(Server { has_joined: at != 1, has_reached, ..Server::default() });
-            Report { record: self.record(at), server, membership: None, obstacle: None, details: Vec::new(), risks: Vec::new() }
+            Report::new(self.record(at), server)
         };
         (0..self.boards.len()).map(report).collect()
     }
@@ -344,4 +344,21 @@ fn servers_with_other_settings_or_datastores_are_refused() {
             .contains("embedded-registry differs between a and c")
     );
     assert!(plan::check(&NAMES[..3], &reports, Direction::Switch).unwrap_err().cause.contains("k3s on a has a datastore"));
+}
+
+#[test]
+fn cluster_is_given_up_only_once_every_server_has_deserted_it() {
+    for (stages, deserted, expected) in [
+        ([Stage::Bramble; 3], [true, true, true], Some((Step::Abandon, vec![0, 1, 2]))),
+        ([Stage::Bramble; 3], [true, true, false], Some((Step::Pause, vec![0, 1, 2]))),
+        ([Stage::Released, Stage::Bramble, Stage::Bramble], [false, true, true], Some((Step::Abandon, vec![1, 2]))),
+        ([Stage::Released, Stage::Bramble, Stage::Bramble], [false, true, false], None),
+    ] {
+        let mut reports = reports_at(stages);
+        for (report, is_deserted) in reports.iter_mut().zip(deserted) {
+            report.is_deserted = is_deserted;
+        }
+        let checked = plan::check(&NAMES[..3], &reports, Direction::Leave).ok();
+        assert_eq!(checked.and_then(|()| plan::next(&reports, Direction::Leave).unwrap()), expected);
+    }
 }

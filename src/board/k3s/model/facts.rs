@@ -195,6 +195,16 @@ impl K3sFacts {
         self.is_local && self.store.api_servers <= 1
     }
 
+    /// Whether the store holds a cluster that no API server uses, and this board has no server that belongs to it.
+    pub fn has_deserted_store(&self) -> bool {
+        let has_left = match (&self.role, &self.datastore) {
+            (Role::Absent | Role::Agent, _) | (Role::Server(_), Datastore::Etcd(_)) => true,
+            (Role::Server(_), Datastore::None | Datastore::Missing | Datastore::Sqlite(_)) => self.fit() != Fit::Fits,
+            _ => false,
+        };
+        has_left && self.fit() != Fit::NoCluster && self.store.api_servers == 0
+    }
+
     /// Whether k3s can start on the store.
     pub fn fit(&self) -> Fit {
         self.tokens.fit(self.store.bootstrap_key.as_deref(), self.runs_on_store())

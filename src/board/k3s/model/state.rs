@@ -161,6 +161,13 @@ fn next_step(state: State, facts: &K3sFacts) -> Option<Finding> {
                            has it, or restore a backup.";
             finding("k3s-datastore", message, RESTORE)
         }
+        State::LockedOut | State::Diverged
+            if facts.store.kind == StoreKind::Shared && facts.has_record && facts.has_deserted_store() =>
+        {
+            let message = "No k3s server uses the cluster in this store any more, as after an uninstall: continue it, or give it up \
+                           on all boards with `bramble k3s leave --ssh`.";
+            finding(if state == State::LockedOut { "k3s-token" } else { "k3s-datastore" }, message, CONTINUE)
+        }
         State::NotSwitched if !facts.is_installed() && is_expected(facts) => not_installed(),
         _ if !facts.is_installed() && !is_expected(facts) => return None,
         State::NotSwitched if matches!(facts.datastore, Datastore::Etcd(_)) && facts.is_serving => finding(

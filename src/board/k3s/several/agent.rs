@@ -153,6 +153,7 @@ fn take(step: &Step, timeout: Duration, operation: &Operation) -> Result<Handove
         Step::Revert => leave::revert(record),
         Step::Release => leave::release(record, timeout),
         Step::Join(server) => leave::join(record, server, timeout),
+        Step::Abandon => leave::abandon(record),
         Step::Clean => leave::clean(),
     };
     outcome.and_then(|()| inspect::record())

@@ -87,6 +87,10 @@ impl<'a> Coordinator<'a> {
 
     /// Merges the boards' reports into one plan.
     fn describe(&self, goal: Direction) -> Plan {
+        if plan::is_deserted(&self.reports) {
+            let risks = vec!["the next k3s on these boards starts without the cluster in Bramble's store".into()];
+            return Plan { risks, ..Plan::new("No k3s server uses Bramble. Plan: turn it off, and move its stores aside.") };
+        }
         let mut plan = Plan { risks: vec!["Kubernetes's API is down meanwhile. Pods keep running".into()], ..Plan::default() };
         let is_new = self.reports.iter().all(|report| matches!(report.record.stage, Stage::Etcd | Stage::Bramble));
         match goal {
@@ -151,7 +155,12 @@ impl<'a> Coordinator<'a> {
                 .outcome("No write is lost")
                 .remedy(format!("Remove the cause, and run: {}", direction.line_for(boards)))
         };
+        let has_servers = !plan::is_deserted(&self.reports) && self.reports.iter().any(|report| report.server.is_some());
         let cause = match self.advance(reached) {
+            Ok(()) if reached == Direction::Leave && !has_servers => {
+                println_lossy!("Bramble is off on every board. Next, install or restart k3s.");
+                return Ok(());
+            }
             Ok(()) if reached == goal => {
                 println_lossy!("k3s runs on {}, on every server.", datastore(goal));
                 return Ok(());

@@ -98,8 +98,7 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
     let k3s = Installation::read()?;
     let server = matches!(k3s.role, Role::Server(_)).then(|| describe_server(&k3s, boards, this)).transpose()?;
     let is_led_elsewhere = server.as_ref().is_some_and(|server| server.follows.is_none());
-    let mut report =
-        Report { record: verified_record()?, server, membership: None, obstacle: None, details: Vec::new(), risks: Vec::new() };
+    let mut report = Report::new(verified_record()?, server);
     if let Some(url) = fixed_server(&k3s.settings).filter(|_| is_led_elsewhere) {
         report.risks.push(format!(
             "k3s's setting `server` names {url}, which is none of the other boards. Unless that leads to any server that is up, remove \
@@ -176,6 +175,7 @@ fn check_switch(node: &Node, report: &mut Report) -> Result<()> {
 
 fn check_leave(node: &Node, report: &mut Report) -> Result<()> {
     let Installation { settings, drop_in, .. } = &node.k3s;
+    report.is_deserted = node.facts.has_deserted_store();
     let has_other_endpoint =
         settings.get_without(ENDPOINT, &drop_in.origin()).is_some() && !drop_in.selects_by_variable(settings);
     let obstacle = match &node.facts.role {

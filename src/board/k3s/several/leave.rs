@@ -14,6 +14,7 @@ use crate::board::k3s::model::config::{Origin, Settings};
 use crate::board::k3s::model::datastore::Datastore;
 use crate::board::k3s::model::handover::{self, Handover, LogEnd, Stage};
 use crate::board::k3s::model::installation::{Installation, Role};
+use crate::board::k3s::single::facts::Node;
 use crate::board::k3s::single::release::discard_conversion;
 use crate::board::k3s::single::rollback::rename;
 use crate::board::machine::folder::{self, INSTALLED};
@@ -192,6 +193,16 @@ pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()
     }
     k3s.drop_in.write(&k3s.drop_in.without_datastore())?;
     release(record, timeout)
+}
+
+/// Lets the next k3s on this board have a datastore of its own.
+pub fn abandon(record: &mut Handover) -> Result<()> {
+    let node = Node::inspect()?;
+    if !node.facts.has_deserted_store() {
+        return Err(failure("a k3s server uses the store"));
+    }
+    node.k3s.drop_in.write(&node.k3s.drop_in.without_datastore())?;
+    record.enter(Stage::Released)
 }
 
 /// Moves Bramble's store aside, and removes the settings of its cluster.

@@ -31,6 +31,11 @@ pub fn check(names: &[&str], reports: &[Report], goal: Direction) -> Result<()> 
             );
         }
     }
+    if is_deserted(reports) {
+        let remedy = "To continue it, follow `sudo bramble status` on each. To give it up, run `bramble k3s leave --ssh`";
+        let refusal = failure("these boards hold a cluster that no k3s server uses").remedy(remedy);
+        return if goal == Direction::Leave { Ok(()) } else { Err(refusal) };
+    }
     let is_on_etcd = |stage: Stage| matches!(stage, Stage::Etcd | Stage::Prepared) || stage.is_returning();
     if let Some(&at) = boards.at(&[Stage::Etcd]).first().filter(|_| !reports.iter().all(|report| is_on_etcd(report.record.stage)))
     {
@@ -101,6 +106,12 @@ fn check_members(names: &[&str], reports: &[Report]) -> Result<()> {
     if servers == 0 { Err(failure("none of these boards runs a k3s server")) } else { Ok(()) }
 }
 
+/// Whether all servers have been uninstalled, so that `leave` has no data to move.
+pub fn is_deserted(reports: &[Report]) -> bool {
+    Boards(reports).any(&[Stage::Bramble])
+        && reports.iter().all(|report| report.is_deserted || report.record.stage == Stage::Released)
+}
+
 /// Whether a return to etcd has come too far to be turned around.
 pub fn is_returning(reports: &[Report]) -> bool {
     reports.iter().any(|report| report.record.stage.is_returning())
@@ -140,6 +151,9 @@ impl Boards<'_> {
     }
 
     fn towards_etcd(self) -> Result<Option<Round>, String> {
+        if is_deserted(self.0) {
+            return Ok(self.round(Step::Abandon));
+        }
         if self.any(&[Stage::Releasing, Stage::Released]) && !self.any(&[Stage::Reverting]) {
             return Ok(self.complete_etcd());
         }

@@ -35,6 +35,8 @@ pub enum Step {
     Release,
     /// Has the host and the port of a server that runs the new etcd.
     Join(String),
+    /// Gives up a cluster that no k3s uses any more.
+    Abandon,
     Clean,
 }
 
@@ -60,6 +62,7 @@ impl Step {
             Step::Revert => &[Prepared, Held, Converted, Retired, Installed, Drained, Reverting],
             Step::Release => &[Restored, Reverted, Releasing],
             Step::Join(_) => &[Drained, Restored],
+            Step::Abandon => &[Bramble],
             Step::Clean => &[Released],
         }
     }
@@ -76,6 +79,7 @@ impl Step {
             Step::Start => "Starting k3s",
             Step::Finish => "Taking a backup",
             Step::Drain(_) => "Stopping Bramble",
+            Step::Abandon => "Giving up the cluster",
             Step::Resume => "Starting Bramble again",
             Step::Restore => "Restoring Bramble's data into etcd",
             Step::Revert => "Putting the old etcd back",
@@ -116,9 +120,18 @@ pub struct Report {
     pub membership: Option<Membership>,
     /// Why the board cannot leave that stage.
     pub obstacle: Option<CommandError>,
+    /// At [`Stage::Bramble`]: the store holds a cluster of k3s, which has been uninstalled here, and no API server uses it.
+    pub is_deserted: bool,
     /// Sentences for the plan.
     pub details: Vec<String>,
     pub risks: Vec<String>,
+}
+
+impl Report {
+    /// The report of a board that has not been checked yet.
+    pub fn new(record: Handover, server: Option<Server>) -> Report {
+        Report { record, server, membership: None, obstacle: None, is_deserted: false, details: Vec::new(), risks: Vec::new() }
+    }
 }
 
 /// The settings of a k3s server that the plan depends on.

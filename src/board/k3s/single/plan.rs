@@ -188,7 +188,7 @@ fn check_step(facts: &K3sFacts, step: &Switch) -> Result<()> {
 
 fn check_can_discard(facts: &K3sFacts) -> Result<()> {
     if facts.store.kind == StoreKind::Shared {
-        Err(refused("this board is a member of a Bramble cluster, whose data one board cannot give up"))
+        Err(refused("this board is a member of a Bramble cluster, whose data only `bramble k3s leave --ssh` gives up"))
     } else if facts.runs_on_store() || !facts.is_local && facts.store.api_servers > 0 {
         Err(refused("a running server uses the store: stop it first"))
     } else {

@@ -110,6 +110,7 @@ impl Proposal {
             }
             Switch::Select => format!("Plan: point k3s at the cluster in Bramble's store, in {drop_in}."),
             Switch::Convert(own) => format!("{}\nPlan: stop k3s, {convert}", uses(own)),
+            Switch::Continue(_) if node.facts.store.kind == StoreKind::Shared => "Plan: continue the boards' cluster.".into(),
             Switch::Continue(_) => "Plan: continue the cluster in Bramble's store. To start afresh instead, add --fresh.".into(),
             Switch::Fresh(Some(own)) => format!("{}\nPlan: stop k3s, move Bramble's store aside, {convert}", uses(own)),
             Switch::Fresh(None) => "Plan: move Bramble's store and k3s's CAs aside, so that k3s founds a new cluster.".into(),
