@@ -4,11 +4,14 @@
 //! runs a shell that writes the files to a temporary directory, and deletes them when its input ends. They are therefore
 //! deleted even if this process is killed. No key is on a command line.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _, stdin};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::{fs, thread};
 
+use crate::board::cluster::pki::roster::Board;
 use crate::board::machine::folder;
 use crate::escape::{is_plain_word, shell_word, single_quoted};
 use crate::go::quote;
@@ -24,7 +27,7 @@ trap 'rm -rf "$dir"' EXIT
 trap 'exit 1' HUP INT PIPE TERM
 "#;
 /// The exit code with which `ssh` reports its own failure.
-const SSH_FAILED: i32 = 255;
+pub const SSH_FAILED: i32 = 255;
 /// The options for a board that may be switched off.
 const CONNECT_TIMEOUT: [&str; 2] = ["-o", "ConnectTimeout=10"];
 /// The most output of a remote script that is read.
@@ -37,6 +40,8 @@ pub struct Ssh {
     pub is_enabled: bool,
     /// The remote user, which needs no quoting. `None` leaves the choice to ssh's configuration.
     user: Option<String>,
+    /// The name by which to reach each address at which ssh has failed.
+    aliases: RefCell<BTreeMap<String, String>>,
 }
 
 /// A folder on a board. Dropping this value deletes it.
@@ -55,8 +60,17 @@ impl Ssh {
             Some(user) if user.contains('/') || !is_plain_word(user) => {
                 Err(misuse(format!("--ssh-user {} is not a user name", quote(user))).remedy("use letters, digits and . _ -"))
             }
-            _ => Ok(Ssh { is_enabled, user: user.map(str::to_owned) }),
+            _ => Ok(Ssh { is_enabled, user: user.map(str::to_owned), ..Ssh::default() }),
         }
+    }
+
+    /// After a failure at the board's address, tries its name, which may have settings in ssh's configuration or lead to another
+    /// network. If that reaches the machine with the address, all later connections use the name, and this returns true.
+    pub fn try_name(&self, board: &Board) -> bool {
+        let address = &board.addresses[0];
+        let script = format!("set -- $(getent ahosts {address}) {address}; ip route get $1 | grep -q ^local");
+        let is_same = board.name != *address && self.output_of(&board.name, &script).is_ok();
+        is_same && self.aliases.borrow_mut().insert(address.clone(), board.name.clone()).is_none()
     }
 
     /// The destination of an `ssh` command.
@@ -140,7 +154,7 @@ impl Ssh {
         if let Some(user) = &self.user {
             command.args(["-l", user]);
         }
-        command.arg(host);
+        command.arg(self.aliases.borrow().get(host).map_or(host, String::as_str));
         command
     }
 }

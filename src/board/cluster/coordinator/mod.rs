@@ -42,7 +42,8 @@ pub fn run(command: &Command, options: &Options) -> Result<Surveyed> {
     let mut workspace = Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
     let traces = RefCell::new(BTreeMap::new());
     let inspect = |address: &str| {
-        let (machine, k3s) = survey::inspect(&options.ssh, address);
+        let board = command.boards(&workspace.directory).into_iter().rfind(|board| board.addresses[0] == address);
+        let (machine, k3s) = survey::inspect(&options.ssh, address, board);
         traces.borrow_mut().insert(address.to_owned(), k3s);
         println_escaped!("{address}: {}", survey::describe(&machine));
         machine

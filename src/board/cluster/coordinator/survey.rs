@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::facts::{Card, Directory, Machine, MemberView, Survey};
 use crate::board::cluster::pki::certificates::certified_key;
 use crate::board::cluster::pki::record::Record;
-use crate::board::cluster::pki::roster::parse_address;
+use crate::board::cluster::pki::roster::{Board, parse_address};
 use crate::board::k3s::model::handover::Handover;
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, INSTALLED, MEMBER_CERT};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, HANDOVER_JOURNAL, TUNING_DROP_IN};
@@ -60,10 +60,11 @@ pub struct K3sTraces {
     pub handover: Option<Handover>,
 }
 
-/// Inspects one address.
-pub fn inspect(ssh: &Ssh, address: &str) -> (Machine, K3sTraces) {
+/// Inspects one address, which may be that of a known `board`.
+pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, K3sTraces) {
     let output = &match ssh.output_of(address, &script()) {
         Ok(output) => output,
+        Err(_) if board.is_some_and(|board| ssh.try_name(board)) => return inspect(ssh, address, None),
         Err(why) => return (Machine::Unreachable(why), K3sTraces::default()),
     };
     let handover = Handover::parse(part(output, "handover")).ok();

@@ -93,7 +93,7 @@ pub fn named(boards: &[String], this: usize) -> Result<Report> {
 pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
     check_is_this_board(this)?;
     for board in boards {
-        resolve(&authority(board, "0")).map_err(|why| failure(why).remedy("Give the boards as NAME=ADDRESS"))?;
+        resolve(&board.authority(0)).map_err(|why| failure(why).remedy("Give the boards as NAME=ADDRESS"))?;
     }
     let k3s = Installation::read()?;
     let server = matches!(k3s.role, Role::Server(_)).then(|| describe_server(&k3s, boards, this)).transpose()?;
@@ -106,7 +106,7 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
         ));
     }
     let checked = match report.record.stage {
-        Stage::Etcd => Node::inspect().and_then(|node| check_switch(&node, &mut report)),
+        Stage::Etcd => Node::inspect().and_then(|node| check_switch(&node, boards, this, &mut report)),
         Stage::Bramble => Node::inspect().and_then(|node| check_leave(&node, &mut report)),
         _ => Ok(()),
     };
@@ -119,14 +119,14 @@ fn describe_server(k3s: &Installation, boards: &[Board], this: &Board) -> Result
     let addresses = |authority: &str| resolve(authority).unwrap_or_default().into_iter().map(|address| address.ip());
     let url = fixed_server(settings).and_then(|url| Url::parse(url.trim_end_matches('/')).ok());
     let named = Vec::from_iter(url.iter().flat_map(|url| addresses(&url.host)));
-    let is_named = |board: &Board| addresses(&authority(board, "0")).any(|address| named.contains(&address));
+    let is_named = |board: &Board| addresses(&board.authority(0)).any(|address| named.contains(&address));
     let value = |name| Vec::from_iter(settings.list(name, None).iter().map(|setting| setting.value.as_str())).join(",");
     let critical = CRITICAL.split(' ').map(|name| match name {
         "disable" => (format!("{name}=servicelb"), value(name).contains("servicelb").to_string()),
         _ => (name.to_owned(), if settings.is_on(name) { value(name) } else { String::new() }),
     });
     Ok(Server {
-        authority: authority(this, settings.get("https-listen-port").map_or("6443", |port| &port.value)),
+        authority: this.authority(settings.get("https-listen-port").and_then(|port| port.value.parse().ok()).unwrap_or(6443)),
         has_joined: settings.is_on("server"),
         follows: boards.iter().position(|board| board.name != this.name && is_named(board)),
         has_reached: match k3s.datastore(&Service::inspect()?) {
@@ -151,11 +151,6 @@ pub fn join_file(settings: &Settings) -> PathBuf {
     settings.drop_in_dir.join("bramble-join.yaml")
 }
 
-fn authority(board: &Board, port: &str) -> String {
-    let host = &board.addresses[0];
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
 /// The directory of the embedded etcd, and the disk and settings of the store that succeeds it.
 pub fn propose(node: &Node) -> Result<(PathBuf, Proposal)> {
     let step = plan::switch(&node.facts, None, false)?;
@@ -165,11 +160,20 @@ pub fn propose(node: &Node) -> Result<(PathBuf, Proposal)> {
     Ok((dir.clone(), Proposal::for_store(node, &step, Wishes { tls: Some(false), low_wear: Some(false) }, false)?))
 }
 
-fn check_switch(node: &Node, report: &mut Report) -> Result<()> {
+fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report) -> Result<()> {
     let (_, proposal) = propose(node)?;
     report.details = proposal.details;
     report.risks.extend(proposal.risks);
-    report.membership = Some(ask_datastore(node, EMBEDDED_ETCD_URL, &node.etcd_tls(), board_of)?);
+    let view = report.membership.insert(ask_datastore(node, EMBEDDED_ETCD_URL, &node.etcd_tls(), board_of)?);
+    let used = Vec::from_iter(view.members.iter().filter_map(|(_, board)| Board::parse(board.trim_matches('\'')).ok()));
+    let used = Vec::from_iter(used.iter().flat_map(|board| resolve(&board.authority(0)).unwrap_or_default()));
+    // A board may resolve its own name to loopback, so each checks the others.
+    for board in boards.iter().filter(|board| *board != this) {
+        if !resolve(&board.authority(0)).unwrap_or_default().iter().any(|address| used.contains(address)) {
+            let remedy = "`sudo bramble k3s switch` on a server prints etcd's addresses";
+            report.risks.push(format!("replication moves to {}, which etcd does not use. {remedy}", board.addresses[0]));
+        }
+    }
     Ok(())
 }
 

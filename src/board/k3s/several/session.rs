@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use super::protocol::{AgentRequest, GREETING, RESPONSE};
 use crate::board::cluster::member::install::check_is_this_board;
 use crate::board::cluster::pki::roster::Board;
-use crate::board::remote::ssh::Ssh;
+use crate::board::remote::ssh::{SSH_FAILED, Ssh};
 use crate::terminal::{Result, failure};
 
 /// sudo's prompt, which ends a line.
@@ -37,8 +37,11 @@ impl Session {
         let mut child = spawned.map_err(|error| failure(format!("cannot run ssh: {error}")))?;
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
         let mut session = Session { name: board.name.clone(), child, output };
-        session.log_in().map_err(|why| failure(format!("cannot use {}: {why}", board.name)))?;
-        Ok(session)
+        let Err(why) = session.log_in() else { return Ok(session) };
+        if session.child.wait().is_ok_and(|status| status.code() == Some(SSH_FAILED)) && ssh.try_name(board) {
+            return Session::open(ssh, board);
+        }
+        Err(failure(format!("cannot use {}: {why}", board.name)))
     }
 
     fn log_in(&mut self) -> Result<(), String> {

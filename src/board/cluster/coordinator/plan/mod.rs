@@ -124,21 +124,24 @@ pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result
 }
 
 impl Command {
-    /// The addresses at which the survey starts.
-    pub fn addresses(&self, directory: &Directory) -> Vec<String> {
+    /// The boards with which the survey starts.
+    pub fn boards<'a>(&'a self, directory: &'a Directory) -> Vec<&'a Board> {
         let mut boards: Vec<&Board> = directory.record.roster.boards.iter().collect();
-        let mut addresses = Vec::new();
         match self {
             Command::Init(named) | Command::Add(named) | Command::Move(named) => {
                 boards.retain(|board| named.iter().all(|new| new.name != board.name));
                 boards.extend(named);
             }
             Command::Replace { successor, .. } => boards.extend(successor),
-            Command::NewCa(given) | Command::Sync(given) => addresses.clone_from(given),
-            Command::Renew | Command::Remove(_) | Command::Revoke { .. } => {}
+            Command::NewCa(_) | Command::Sync(_) | Command::Renew | Command::Remove(_) | Command::Revoke { .. } => {}
         }
-        addresses.extend(boards.into_iter().map(|board| board.addresses[0].clone()));
-        addresses
+        boards
+    }
+
+    /// Their addresses, after any that the operator has given.
+    pub fn addresses(&self, directory: &Directory) -> Vec<String> {
+        let given = if let Command::NewCa(given) | Command::Sync(given) = self { &given[..] } else { &[] };
+        given.iter().chain(self.boards(directory).into_iter().map(|board| &board.addresses[0])).cloned().collect()
     }
 }
 
