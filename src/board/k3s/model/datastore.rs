@@ -121,8 +121,11 @@ pub fn obstacle(settings: &Settings, own: &Origin, is_shared: bool) -> Option<St
     {
         return Some(format!("k3s's configuration is read-only, in {}", dir.display()));
     }
-    if let Some(name) = UNSUPPORTED_SETTINGS.iter().chain((!is_shared).then_some(&"server")).find(|name| settings.is_on(name)) {
+    if let Some(name) = UNSUPPORTED_SETTINGS.iter().find(|name| settings.is_on(name)) {
         return Some(format!("k3s has the setting `{name}`"));
+    }
+    if !is_shared && settings.is_on("server") {
+        return Some("k3s has the setting `server`, and a further server first needs `bramble cluster add NAME --ssh`".into());
     }
     match settings.origin(ENDPOINT).filter(|origin| *origin > own)? {
         Origin::DropIn(path) => Some(format!("{} sets {ENDPOINT}, and overrides Bramble's file", path.display())),

@@ -103,6 +103,7 @@ impl<'a> Coordinator<'a> {
                     "Plan: stop k3s on every server, convert and compare etcd's data, form a Bramble cluster with mutual TLS,",
                 );
                 plan.say("start k3s on it, and take a backup. etcd's data is kept, and agents need no change.");
+                plan.say("- Servers then join with `bramble cluster add`. A deleted Node votes until `bramble cluster remove`.");
                 plan.say(format!("- The cluster's CA goes to {}.", self.options.dir.display()));
             }
             Direction::Leave => {
