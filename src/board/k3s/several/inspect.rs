@@ -18,7 +18,7 @@ use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::plan::{self, Own, Switch, board_of};
 use crate::board::k3s::single::proposal::Proposal;
 use crate::board::machine::service::Service;
-use crate::board::remote::membership::{REQUEST_TIMEOUT, describe, resolve};
+use crate::board::remote::membership::{REQUEST_TIMEOUT, describe, is_listening, resolve};
 use crate::board::remote::probe;
 use crate::config::{Tls, Url};
 use crate::data_dir::DataDir;
@@ -99,7 +99,8 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
     let server = matches!(k3s.role, Role::Server(_)).then(|| describe_server(&k3s, boards, this)).transpose()?;
     let is_led_elsewhere = server.as_ref().is_some_and(|server| server.follows.is_none());
     let mut report = Report::new(verified_record()?, server);
-    if let Some(url) = fixed_server(&k3s.settings).filter(|_| is_led_elsewhere) {
+    let foreign_server = if is_led_elsewhere { fixed_server(&k3s.settings) } else { None };
+    if let Some(url) = foreign_server {
         report.risks.push(format!(
             "k3s's setting `server` names {url}, which is none of the other boards. Unless that leads to any server that is up, remove \
              it: this board could not join a new etcd"
@@ -107,7 +108,7 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
     }
     let checked = match report.record.stage {
         Stage::Etcd => Node::inspect().and_then(|node| check_switch(&node, boards, this, &mut report)),
-        Stage::Bramble => Node::inspect().and_then(|node| check_leave(&node, &mut report)),
+        Stage::Bramble => Node::inspect().and_then(|node| check_leave(&node, foreign_server, &mut report)),
         _ => Ok(()),
     };
     report.obstacle = checked.err();
@@ -177,9 +178,16 @@ fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report
     Ok(())
 }
 
-fn check_leave(node: &Node, report: &mut Report) -> Result<()> {
+/// `foreign_server` is the URL through which k3s would join the new etcd, unless that is another of the boards.
+fn check_leave(node: &Node, foreign_server: Option<&str>, report: &mut Report) -> Result<()> {
     let Installation { settings, drop_in, .. } = &node.k3s;
     report.is_deserted = node.facts.has_deserted_store();
+    let is_dead = |url: &&str| Url::parse(url.trim_end_matches('/')).is_ok_and(|url| is_listening(&url.host) != Ok(true));
+    if let Some(url) = foreign_server.filter(is_dead) {
+        return Err(
+            failure(format!("k3s's setting `server` names {url}, which does not answer")).remedy("name a running server there")
+        );
+    }
     let has_other_endpoint =
         settings.get_without(ENDPOINT, &drop_in.origin()).is_some() && !drop_in.selects_by_variable(settings);
     let obstacle = match &node.facts.role {
