@@ -39,7 +39,7 @@ pub use carried::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD, follow
 pub use change::warn_of_shared_device;
 pub use discard::move_backups_aside;
 pub use last::save_stopped;
-pub use resume::{Resumption, has_default_backups, resume_on_new_card, take_over};
+pub use resume::{Resumption, resume_on_new_card};
 
 /// The arguments of the command.
 pub struct BackupArgs {

@@ -9,6 +9,7 @@ use super::change::Change;
 use super::plan::MOUNT_PARENTS;
 use super::settings;
 use crate::backup::{BackupFile, Destination, Recipient, SUBDIRECTORY};
+use crate::board::machine::access::check_can_enter;
 use crate::board::machine::mounts::{Mount, Mounts};
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::Service;
@@ -34,7 +35,7 @@ impl Resumption {
     /// Plans to continue after a backup in a destination. `public_keys` are those of the identities that can read it.
     pub fn plan(service: &Service, earlier: Option<(&Destination, &BackupFile)>, public_keys: &[Recipient]) -> Resumption {
         // The trial of an interrupted run would end with the next reboot.
-        if !has_default_backups(service) && !settings::is_first_trial() {
+        if !service.has_default_backups() && !settings::is_first_trial() {
             return Resumption::Settled;
         }
         let Some((destination, backup)) = earlier else { return Resumption::Impossible(None) };
@@ -47,6 +48,16 @@ impl Resumption {
             Ok(Change { destination: Some(Destination::Directory(dir)), .. }) if dir == Path::new(DEFAULT_BACKUP_DIR) => {
                 Resumption::Impossible(None)
             }
+            Ok(change) => Resumption::Possible(Box::new(change)),
+            Err(error) => Resumption::Impossible(Some(error)),
+        }
+    }
+
+    /// Plans to send the backups to the place that had k3s's snapshots.
+    pub fn after_snapshots(service: &Service, destination: Destination) -> Resumption {
+        let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
+        let access = if let Destination::Directory(dir) = &destination { check_can_enter(dir) } else { Ok(()) };
+        match access.and_then(|()| Change::to(service, destination, recipients, vec![service.config.name.clone()])) {
             Ok(change) => Resumption::Possible(Box::new(change)),
             Err(error) => Resumption::Impossible(Some(error)),
         }
@@ -80,7 +91,7 @@ impl Resumption {
 /// Finds the earlier backups of `member` on the mounted disks, and makes the next start continue them. Otherwise prints what they
 /// need. It restarts nothing.
 pub fn resume_on_new_card(service: &Service, member: &str) {
-    if has_default_backups(service) {
+    if service.has_default_backups() {
         resume_found(service, member).unwrap_or_else(|error| report_not_resumed(Some(error)));
     }
 }
@@ -100,21 +111,6 @@ fn resume_found(service: &Service, member: &str) -> Result<()> {
     Change::to(service, Destination::Directory(dir), recipients, vec![member.to_owned()])?.write(service)?;
     println_escaped!("Backups resume to {word}, which has the earlier ones of {member}.");
     Ok(())
-}
-
-/// Sends the running service's backups to the place that had k3s's snapshots, or says why they stay on the card.
-pub fn take_over(service: &Service, destination: Destination) {
-    let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
-    let change = Change::to(service, destination, recipients, vec![service.config.name.clone()]);
-    change
-        .map_or_else(|error| Resumption::Impossible(Some(error)), |change| Resumption::Possible(Box::new(change)))
-        .apply(service);
-}
-
-/// Whether the owner has neither chosen a destination nor turned backups off.
-pub fn has_default_backups(service: &Service) -> bool {
-    let is_set = |name| service.variable(name).is_some();
-    is_set("ETCD_BACKUP_DEFAULT_DIR") && !is_set("ETCD_BACKUP_DIR") && !is_set("ETCD_BACKUP_URL")
 }
 
 fn report_not_resumed(why: Option<CommandError>) {

@@ -6,6 +6,7 @@ use super::elections;
 use super::installation::{Activity, Installation, Role};
 use super::journal::{Direction, Journal};
 use super::record::K3sRecord;
+use super::snapshots::Snapshots;
 use super::token::{Fit, Tokens};
 use crate::backup::Attachments;
 use crate::board::machine::service::Service;
@@ -13,6 +14,7 @@ use crate::board::machine::store::Store;
 use crate::board::remote::membership::{REQUEST_TIMEOUT, describe};
 use crate::board::remote::probe;
 use crate::config::{LOOPBACK_TLS_DIR, ListenAddr};
+use crate::data_dir::DataDir;
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::server::{BOOTSTRAP, Bootstrap};
 
@@ -79,6 +81,8 @@ pub struct K3sFacts {
     pub stops_elections: bool,
     /// Whether the owner's settings do.
     pub owner_stops_elections: bool,
+    /// Whether the embedded etcd's snapshots had a place of the owner's choice, while the backups have the default one.
+    pub has_lost_snapshot_place: bool,
 }
 
 impl StoreKind {
@@ -144,6 +148,7 @@ impl K3sFacts {
         let uses_tls = value(ENDPOINT).starts_with("https:");
         let lacks_certificate = service.has_loopback_tls()
             && !(value("datastore-keyfile").starts_with(LOOPBACK_TLS_DIR) && service.tuning.has_its_keys());
+        let etcd = DataDir::at(&settings.server_dir().join("db/etcd"));
         let datastore = k3s.datastore(service);
         let is_shared = store.kind == StoreKind::Shared || matches!(datastore, Datastore::Etcd(_));
         K3sFacts {
@@ -163,6 +168,7 @@ impl K3sFacts {
             is_misconnected: listeners.iter().all(|url| url.tls != uses_tls) || uses_tls && lacks_certificate,
             lacks_second_endpoint: service.config.initial_cluster.len() > 1 && !value(ENDPOINT).contains(','),
             serves_sqlite: k3s.serves_sqlite(),
+            has_lost_snapshot_place: etcd.root.exists() && service.has_default_backups() && Snapshots::of(settings).had_own_place,
             stops_elections: drop_in.stops_elections(),
             owner_stops_elections: elections::are_off_by_hand(settings, &drop_in.origin()),
             store,
@@ -283,6 +289,7 @@ impl K3sFacts {
             serves_sqlite: false,
             stops_elections: false,
             owner_stops_elections: false,
+            has_lost_snapshot_place: false,
         }
     }
 }

@@ -6,7 +6,8 @@ use crate::config::units::Interval;
 use crate::config::value::Value as _;
 
 const INTERVAL: &str = "ETCD_BACKUP_INTERVAL";
-const RETENTION: &str = "ETCD_BACKUP_RETENTION";
+/// The variable with the number of backups to keep.
+pub const RETENTION: &str = "ETCD_BACKUP_RETENTION";
 /// k3s's settings for a bucket that have no counterpart.
 const UNSUPPORTED: [&str; 3] = ["etcd-s3-config-secret", "etcd-s3-skip-ssl-verify", "etcd-s3-proxy"];
 
@@ -16,6 +17,10 @@ pub struct Snapshots {
     /// The service's variables.
     pub variables: Vec<(&'static str, String)>,
     pub destination: Option<Destination>,
+    /// The value of [`RETENTION`] once the backups go to k3s's bucket. A card could not hold as many.
+    pub bucket_retention: Option<String>,
+    /// Whether the snapshots went to a bucket or a directory of the owner's choice, even if `destination` cannot express it.
+    pub had_own_place: bool,
     /// One clause for each setting that cannot be carried over.
     pub missing: Vec<String>,
 }
@@ -36,13 +41,15 @@ impl Snapshots {
                 }
             }
         }
-        if let Some(count) = value("etcd-s3-retention").filter(|_| settings.is_on("etcd-s3")).or(value("etcd-snapshot-retention"))
-        {
-            match count.parse::<u32>() {
-                Ok(count @ 1..) => snapshots.variables.push((RETENTION, count.to_string())),
-                _ => snapshots.missing.push(format!("keeping all snapshots. Set {RETENTION} in /etc/default/bramble")),
+        let mut retention = |name: &str| {
+            let count = value(name)?.parse::<u32>().ok().filter(|count| *count > 0);
+            if count.is_none() {
+                snapshots.missing.push(format!("keeping all snapshots. Set {RETENTION} in /etc/default/bramble"));
             }
-        }
+            count.map(|count| count.to_string())
+        };
+        snapshots.variables.extend(retention("etcd-snapshot-retention").map(|count| (RETENTION, count)));
+        snapshots.bucket_retention = if settings.is_on("etcd-s3") { retention("etcd-s3-retention") } else { None };
         // k3s's uninstaller empties its own directory.
         let is_outside = |dir: &&str| dir.starts_with('/') && !std::path::Path::new(dir).starts_with(settings.server_dir());
         snapshots.destination = value("etcd-snapshot-dir").filter(is_outside).map(|dir| Destination::Directory(dir.into()));
@@ -53,6 +60,7 @@ impl Snapshots {
             }
             None => {}
         }
+        snapshots.had_own_place = snapshots.destination.is_some() || settings.is_on("etcd-s3");
         snapshots
     }
 }
@@ -138,7 +146,8 @@ mod tests {
     fn bucket_is_carried_over_or_reported() {
         let flags =
             "--etcd-s3 --etcd-s3-bucket=pis --etcd-s3-folder=/home/ --etcd-s3-endpoint=nas:9000 --etcd-snapshot-retention=9";
-        let carried = translate(&format!("{flags} --etcd-s3-access-key=id"));
+        let carried = translate(&format!("{flags} --etcd-s3-access-key=id --etcd-s3-retention=180"));
+        assert_eq!(carried.bucket_retention.as_deref(), Some("180"));
         assert_eq!(carried.variables, [(RETENTION, "9".to_owned())]);
         let values = Vec::from_iter(carried.destination.unwrap().variables().unwrap().into_iter().map(|(_, value)| value));
         assert_eq!(values, ["s3://pis/home/bramble?endpoint=https://nas:9000&region=us-east-1&path-style=true", "id", "hush"]);

@@ -94,9 +94,10 @@ pub fn assess(facts: &K3sFacts) -> K3sReport {
             let message = "A change of k3s's datastore has not finished: unless it still runs, repeat it.";
             vec![finding("switch-unfinished", message, command.line())]
         }
-        _ if state == State::Switched => {
-            [second_server(facts), activity(facts), single_endpoint(facts), improvement(facts)].into_iter().flatten().collect()
-        }
+        _ if state == State::Switched => [second_server, activity, lost_snapshots, single_endpoint, improvement]
+            .iter()
+            .filter_map(|check| check(facts))
+            .collect(),
         _ => next_step(state, facts).into_iter().collect(),
     };
     K3sReport { state: state.name().into(), summary: summary(state, facts), findings }
@@ -222,6 +223,12 @@ fn activity(facts: &K3sFacts) -> Option<Finding> {
         }
         _ => None,
     }
+}
+
+fn lost_snapshots(facts: &K3sFacts) -> Option<Finding> {
+    let message = "k3s sent its snapshots to a bucket or a directory, but the backups stay on this card: repeat `sudo bramble k3s \
+                   switch` once that place works, or name a bucket or a disk, such as one mounted at /mnt/usb.";
+    facts.has_lost_snapshot_place.then(|| finding("off-board-backups-ended", message, "sudo bramble backup /mnt/usb"))
 }
 
 fn single_endpoint(facts: &K3sFacts) -> Option<Finding> {

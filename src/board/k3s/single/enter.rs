@@ -17,6 +17,7 @@ use crate::board::k3s::model::facts::{self, StoreKind, carried_files};
 use crate::board::k3s::model::installation::{EXTRACTED_DIRS, Installation};
 use crate::board::k3s::model::journal::{Direction, Journal, Source};
 use crate::board::k3s::model::record::K3sRecord;
+use crate::board::k3s::model::snapshots::Snapshots;
 use crate::board::k3s::model::{elections, report};
 use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
@@ -47,6 +48,13 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
         println_lossy!("k3s is already set to use Bramble.");
         if is_wanted && node.facts.runs_on_store() && needs_tombstone(node) && operation.agree(&Plan::default())? {
             sqlite::retire(&node.k3s.sqlite_path())?;
+        }
+        let retry = Plan::new("Plan: send the backups to the place that had k3s's snapshots.");
+        if node.facts.has_lost_snapshot_place
+            && Snapshots::of(&node.k3s.settings).destination.is_some()
+            && operation.agree(&retry)?
+        {
+            etcd_duties::take_over_snapshots(&node.k3s.settings)?;
         }
         if request.choice == Some(Choice::Fresh) && node.facts.is_installed() {
             println_lossy!("To start afresh, uninstall k3s first.");
@@ -252,7 +260,7 @@ fn finish(node: &Node, journal: Journal) -> Result<()> {
             println_lossy!("Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there.");
         }
     }
-    if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some()) {
+    if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some()) || node.facts.has_lost_snapshot_place {
         etcd_duties::assume(&node.k3s.settings)?;
     }
     let backed_up = back_up();

@@ -2,10 +2,10 @@
 
 use std::process::{Command, Stdio};
 
-use crate::board::backup::{has_default_backups, take_over};
+use crate::board::backup::Resumption;
 use crate::board::k3s::model::config::Settings;
-use crate::board::k3s::model::snapshots::Snapshots;
-use crate::board::machine::service::Service;
+use crate::board::k3s::model::snapshots::{RETENTION, Snapshots};
+use crate::board::machine::service::{Restart, Service};
 use crate::terminal::Result;
 
 /// Nothing handles it without the embedded etcd, so `kubectl delete node` would hang.
@@ -18,9 +18,25 @@ pub fn assume(settings: &Settings) -> Result<()> {
             "Warning: cannot remove etcd's finalizers: {why}. See \"After an embedded etcd\" in the manual's migration.md."
         );
     }
-    let service = Service::inspect()?;
-    if let Some(destination) = Snapshots::of(settings).destination.filter(|_| has_default_backups(&service)) {
-        take_over(&service, destination);
+    take_over_snapshots(settings)
+}
+
+/// Sends the backups to the place of k3s's snapshots, unless the owner has chosen one. After a failure, the status warns.
+pub fn take_over_snapshots(settings: &Settings) -> Result<()> {
+    let Snapshots { destination, bucket_retention, .. } = Snapshots::of(settings);
+    let mut service = Service::inspect()?;
+    if service.has_default_backups()
+        && let Some(destination) = destination
+    {
+        Resumption::after_snapshots(&service, destination).apply(&service);
+        service.reread()?;
+    }
+    if service.variable("ETCD_BACKUP_URL").is_some()
+        && let Some(count) = bucket_retention
+    {
+        service.tuning.variables.insert(RETENTION.into(), count);
+        service.tuning.write(&service)?;
+        service.restart(Restart::IfSpare)?;
     }
     Ok(())
 }

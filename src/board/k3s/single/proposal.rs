@@ -8,7 +8,7 @@ use super::inherit::{self, Offer, Wishes};
 use super::plan::{self, Own, Switch, refused};
 use super::sqlite;
 use crate::backup::{Placement, Staging};
-use crate::board::backup::has_default_backups;
+use crate::board::backup::Resumption;
 use crate::board::disk::Place;
 use crate::board::k3s::model::datastore::Datastore;
 use crate::board::k3s::model::facts::{StoreKind, carried_files};
@@ -194,11 +194,18 @@ impl Proposal {
         self.tuning = inherit::tuning(present, wishes, offer);
         if matches!(self.step.source(), Some(Own::Etcd(_))) || node.k3s.has_had_etcd() && !present.is_present() {
             let dropped = inherit::add_etcd_settings(&mut self.tuning, &node.k3s.settings);
-            let Snapshots { variables, destination, missing } = Snapshots::of(&node.k3s.settings);
+            let Snapshots { variables, destination, missing, .. } = Snapshots::of(&node.k3s.settings);
             self.tuning.variables.extend(variables.into_iter().map(|(name, value)| (name.to_owned(), value)));
-            let destination = destination.filter(|_| self.step.source().is_some() && has_default_backups(&node.service));
-            let place = destination.map(|place| format!(", and sends them to {place} with a log of the changes in between"));
-            self.details.push(format!("k3s's etcd snapshots end. Bramble takes backups instead{}.", place.unwrap_or_default()));
+            self.details.push("k3s's etcd snapshots end. Bramble takes backups instead.".into());
+            if self.step.source().is_some()
+                && node.service.has_default_backups()
+                && let Some(place) = destination
+            {
+                match Resumption::after_snapshots(&node.service, place.clone()) {
+                    Resumption::Impossible(Some(why)) => self.risks.push(format!("backups cannot go to {place}, because {why}")),
+                    _ => self.details.push(format!("Backups go to {place}, with a log of the changes in between.")),
+                }
+            }
             self.details.extend(missing.iter().map(|setting| format!("Not carried over: {setting}")));
             self.details.extend(dropped.iter().map(|flag| format!("Not carried over: the etcd-arg {flag}.")));
         }

@@ -102,6 +102,12 @@ impl Service {
         self.environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
+    /// Whether the owner has neither chosen a destination nor turned backups off.
+    pub fn has_default_backups(&self) -> bool {
+        let is_set = |name| self.variable(name).is_some();
+        is_set("ETCD_BACKUP_DEFAULT_DIR") && !is_set("ETCD_BACKUP_DIR") && !is_set("ETCD_BACKUP_URL")
+    }
+
     /// Fails if the server ignores the variables that commands set.
     pub fn check_uses_variables(&self) -> Result<()> {
         match self.variable("ETCD_CONFIG_FILE") {
