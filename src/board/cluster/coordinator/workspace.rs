@@ -51,7 +51,7 @@ impl<'a> Workspace<'a> {
         if !dir.exists() && !may_create {
             return Err(failure(format!("{} does not exist", dir.display())).remedy(
                 "Set --out to the directory from `bramble cluster init`. If that is lost, run `bramble cluster new-ca --ssh` \
-                 with the address of a board",
+                 with the address of a board. If every card is new too, run `bramble cluster init` again",
             ));
         }
         let lock = dir.exists().then(|| folder::lock(dir)).transpose()?;

@@ -38,7 +38,10 @@ impl Planner<'_> {
     /// Makes a directory without a CA the successor of the CA of the board at one of `addresses`.
     pub(super) fn retire_ca(&mut self, addresses: &[String]) -> Result<()> {
         let Some(seed) = addresses.iter().find_map(|address| self.survey.get(address)?.card()) else {
-            return Err(refusal("new-ca has found no board of a cluster", "Name the address of one, and add --ssh"));
+            return Err(refusal(
+                "new-ca has found no board of a cluster",
+                "Name the address of one, and add --ssh. If every card is new, run `bramble cluster init` instead",
+            ));
         };
         let directory = &mut self.rollout.directory;
         if directory.ca.is_some() {
