@@ -15,9 +15,10 @@ impl Planner<'_> {
         let mut roster = Roster::default();
         boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(misuse)?;
         let existing = &self.roster().boards;
-        if !existing.is_empty()
-            && !existing.iter().map(|board| Board { is_founder: false, ..board.clone() }).eq(boards.iter().cloned())
-        {
+        // A replacement reorders the roster, and marks its board.
+        let is_named = |old: &Board| roster.get(&old.name).is_some_and(|new| new.addresses == old.addresses);
+        let is_same = existing.len() == boards.len() && existing.iter().all(is_named);
+        if !existing.is_empty() && !is_same {
             return Err(failure("the directory has other boards, and init overwrites nothing")
                 .remedy("choose another --out, or grow its cluster with `bramble cluster add`"));
         }
