@@ -3,10 +3,12 @@
 //! The server reports each phase of its startup, and the cause of its exit, as the unit's status text. systemd clears that text
 //! at the next start, two seconds later, and only then is the journal needed.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::Miss;
 use super::problem::critical;
+use crate::board::machine::paths::CLUSTER_DROP_IN;
 use crate::board::machine::service::{STARTING_STATUS, Unit, UnitState};
 use crate::board::operation::outage;
 use crate::client::Endpoint;
@@ -53,7 +55,7 @@ fn describe_unit(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding> {
         _ if unit.is_stopped() && !matches!(unit.property("Job"), "" | "0") => {
             starting("waiting for the network or for its data disk.", "systemctl list-jobs")
         }
-        _ if unit.is_stopped() => describe_stop(miss),
+        _ if unit.is_stopped() => describe_stop(unit, miss),
         _ if unit.state == UnitState::Stopping => match reported_failure(unit) {
             Some(_) => describe_failure(unit),
             None => stopped("bramble.service is stopping.", SHOW_LOG),
@@ -62,13 +64,18 @@ fn describe_unit(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding> {
     })
 }
 
-fn describe_stop(miss: &Miss) -> Finding {
+fn describe_stop(unit: &Unit, miss: &Miss) -> Finding {
     match (outage::unused_service(), miss) {
         (Some(note), _) => note,
         (None, Miss::Rejected(_) | Miss::Answered(_)) => stopped(
             "bramble.service is stopped, and another server has its port, such as k3s's embedded etcd.",
             "sudo bramble k3s status",
         ),
+        (None, _) if unit.property("UnitFileState") == "disabled" && Path::new(CLUSTER_DROP_IN).exists() => {
+            let message = "bramble.service is turned off. If this board was removed from its cluster, only `bramble cluster add` brings \
+                           it back. Otherwise, run `sudo systemctl enable --now bramble`.";
+            critical("service-stopped", message, None)
+        }
         (None, _) => stopped("bramble.service is stopped.", "sudo systemctl start bramble"),
     }
 }

@@ -13,7 +13,7 @@ use crate::terminal::{Result, failure};
 pub const STARTING_STATUS: &str = "still starting: ";
 /// The properties that a [`Unit`] has.
 const PROPERTIES: &str = "LoadState,SubState,ExecStart,Environment,EnvironmentFiles,StatusText,Result,ExecMainStatus,NRestarts,\
-    Job,MainPID,ExecMainStartTimestampMonotonic";
+    Job,MainPID,UnitFileState,ExecMainStartTimestampMonotonic";
 
 /// The service at one moment.
 pub struct Unit {
