@@ -11,7 +11,7 @@ use crate::board::cluster::pki::roster::Board;
 use crate::board::remote::ssh::{SSH_FAILED, Ssh};
 use crate::terminal::{Result, failure};
 
-/// sudo's prompt, which ends a line.
+/// sudo's prompt, which ends a line. sudo-rs puts words of its own before it.
 const PASSWORD_PROMPT: &str = "bramble-password";
 const MAX_LINE_BYTES: u64 = 1 << 20;
 
@@ -53,10 +53,10 @@ impl Session {
                 other if other.split(' ').next() == GREETING.split(' ').next() => {
                     return Err(format!("it has another release, and {needed}"));
                 }
-                PASSWORD_PROMPT if !io::stdin().is_terminal() => {
+                prompt if prompt.ends_with(PASSWORD_PROMPT) && !io::stdin().is_terminal() => {
                     return Err("sudo needs a password: run this on a terminal".into());
                 }
-                PASSWORD_PROMPT => {
+                prompt if prompt.ends_with(PASSWORD_PROMPT) => {
                     let password = rpassword::prompt_password(format!("[sudo] password on {}: ", self.name));
                     self.write_line(&password.map_err(|error| format!("cannot read the password: {error}"))?);
                 }
