@@ -321,7 +321,7 @@ scenario_refusals() {
 
     flash pi1
     install_package pi1
-    on pi1 'sudo mkdir -p /var/lib/rancher/k3s/agent'
+    on pi1 'sudo k3s install agent'
     refused pi1 "$SWITCH" 'runs an agent'
 }
 

@@ -65,7 +65,7 @@ impl Installation {
         let role = match &unit {
             Some(_) if settings.is_agent() => Role::Agent,
             Some(unit) => Role::Server(activity(unit)),
-            None => role_without_unit(&settings),
+            None => role_without_unit(),
         };
         Ok(Installation { drop_in: DropIn::read(&settings)?, unit, role, settings })
     }
@@ -171,13 +171,12 @@ fn age(unit: &Unit) -> Option<Duration> {
     Duration::try_from(clock_gettime(ClockId::Monotonic)).ok()?.checked_sub(Duration::from_micros(started))
 }
 
-fn role_without_unit(settings: &Settings) -> Role {
+fn role_without_unit() -> Role {
     let units = k3s::other_units();
     let running = |command: &str| units.iter().find(|(_, text)| subcommand(text) == Some(command));
-    let server_dir = settings.server_dir();
     if let Some((name, _)) = running("server") {
         Role::OtherUnit(name.clone())
-    } else if running("agent").is_some() || server_dir.with_file_name("agent").exists() && !server_dir.exists() {
+    } else if running("agent").is_some() {
         Role::Agent
     } else if Path::new("/etc/kubernetes/manifests").exists() {
         Role::Kubeadm
