@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::protocol::{Membership, Report, Server, argument};
+use crate::board::backup::installed_destination;
 use crate::board::cluster::member::install::check_is_this_board;
 use crate::board::cluster::pki::roster::Board;
 use crate::board::k3s::model::config::{ENDPOINT, Origin, Settings};
@@ -12,6 +13,7 @@ use crate::board::k3s::model::facts::{self, API_SERVERS};
 use crate::board::k3s::model::handover::{Handover, LogEnd, Stage};
 use crate::board::k3s::model::installation::{Installation, Role};
 use crate::board::k3s::model::journal::Direction;
+use crate::board::k3s::model::snapshots::Snapshots;
 use crate::board::k3s::model::token::Fit;
 use crate::board::k3s::single::Wishes;
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
@@ -187,6 +189,11 @@ fn check_leave(node: &Node, foreign_server: Option<&str>, report: &mut Report) -
         return Err(
             failure(format!("k3s's setting `server` names {url}, which does not answer")).remedy("name a running server there")
         );
+    }
+    if let (Some(own), Some(snapshots)) = (installed_destination(&node.service), Snapshots::of(settings).destination)
+        && Path::new(&own.to_string()).starts_with(snapshots.to_string())
+    {
+        report.risks.push(format!("k3s would take each of Bramble's backups for a snapshot. Afterwards, move {own} elsewhere"));
     }
     let has_other_endpoint =
         settings.get_without(ENDPOINT, &drop_in.origin()).is_some() && !drop_in.selects_by_variable(settings);
