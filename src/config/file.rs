@@ -252,7 +252,7 @@ fn is_tls_key(key: &str) -> bool {
 fn text_as(form: Form, node: &Node) -> Result<String, &'static str> {
     match (form, node) {
         (Form::Bool, Node::Bool(on)) => Ok(on.to_string()),
-        (Form::Bool, Node::Text(word)) => yaml_bool(word).ok_or("true or false"),
+        (Form::Bool, Node::Text(word)) => yaml::boolean(word).ok_or("true or false"),
         (Form::Bool, _) => Err("true or false"),
         (Form::Number, Node::Integer(n)) => Ok(n.to_string()),
         (Form::Number, _) => Err("an integer"),
@@ -272,14 +272,5 @@ fn text_as(form: Form, node: &Node) -> Result<String, &'static str> {
             .collect::<Result<Vec<_>, _>>()
             .map(|items| items.join(",")),
         (Form::List, _) => Err("a list of strings"),
-    }
-}
-
-/// Parses the YAML 1.1 booleans, which etcd's parser still accepts.
-fn yaml_bool(word: &str) -> Option<String> {
-    match word {
-        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some("true".into()),
-        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some("false".into()),
-        _ => None,
     }
 }

@@ -52,6 +52,15 @@ pub fn parse(text: &str) -> Result<(Node, bool), ParseError> {
     }
 }
 
+/// Parses the YAML 1.1 booleans, which the parsers of etcd and k3s still accept.
+pub(crate) fn boolean(word: &str) -> Option<String> {
+    match word {
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some("true".into()),
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some("false".into()),
+        _ => None,
+    }
+}
+
 struct Reader<'a> {
     events: Parser<'a, StrInput<'a>>,
     /// The anchored nodes, by anchor id.

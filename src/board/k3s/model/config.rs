@@ -231,7 +231,7 @@ fn read_file(path: &Path, origin: &Origin) -> Result<Vec<Assignment>> {
 
 fn scalar_text(node: Node) -> Option<String> {
     match node {
-        Node::Text(text) => Some(text),
+        Node::Text(text) => Some(yaml::boolean(&text).unwrap_or(text)),
         Node::Bool(is_on) => Some(is_on.to_string()),
         Node::Integer(number) => Some(number.to_string()),
         Node::Null => Some(String::new()),
@@ -277,8 +277,9 @@ mod tests {
         for (main, drop_in, flags, expected) in [
             ("a-arg: [x, 2]", "", "", "x|2"),
             ("a-arg: [x, y]", "a-arg: z", "", "z"),
-            ("a-arg: x", "a-arg+: [y]", "--a-arg --z=1 --a-arg=two words", "x|y|--z=1|two words"),
-            ("", "a-arg+: y", "", "y"),
+            ("a-arg: x", "a-arg+: [w]", "--a-arg --z=1 --a-arg=two words", "x|w|--z=1|two words"),
+            ("", "a-arg+: w", "", "w"),
+            ("a-arg: [yes, Off]", "", "", "true|false"),
             ("a-arg: x", "a-arg: []", "", "variable"),
         ] {
             let settings = read(main, drop_in, flags).unwrap();
