@@ -134,14 +134,6 @@ impl Placement {
         self.file_system == other.file_system
     }
 
-    /// Whether the disk is an SD card, eMMC or a USB stick.
-    pub fn is_card(&self) -> bool {
-        self.disk.as_ref().is_some_and(|disk| {
-            disk.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"mmcblk"))
-                || fs::read(disk.join("removable")).is_ok_and(|flag| flag.starts_with(b"1"))
-        })
-    }
-
     /// Whether one failed disk or card loses both directories.
     pub fn shares_device(&self, other: &Placement) -> bool {
         self.shares_file_system(other) || (self.disk.is_some() && self.disk == other.disk)

@@ -45,7 +45,7 @@ enum Subcommand {
     subcommand,
     name = "switch",
     example = "sudo {command_name}\nsudo {command_name} --yes --tls --low-wear\n{command_name} pi1 pi2 pi3 --ssh",
-    note = "When it asks, its plan includes --tls, and --low-wear for a card unless k3s had etcd. With --yes, only flags turn them on.",
+    note = "When it asks, its plan includes --tls, and --low-wear unless k3s had etcd. With --yes, only flags turn them on.",
     note = "If k3s does not come up on Bramble, it gets its own datastore back, with every write."
 )]
 #[allow(clippy::struct_excessive_bools)] // flags

@@ -190,7 +190,7 @@ impl Proposal {
                 Some(false) | None => Ok(()),
             };
         }
-        let offer = if asks { offer(node, self.data_dir(node)) } else { Offer::default() };
+        let offer = if asks { offer(node) } else { Offer::default() };
         self.tuning = inherit::tuning(present, wishes, offer);
         if matches!(self.step.source(), Some(Own::Etcd(_))) || node.k3s.has_had_etcd() && !present.is_present() {
             let dropped = inherit::add_etcd_settings(&mut self.tuning, &node.k3s.settings);
@@ -315,19 +315,18 @@ impl Proposal {
 /// The command that applies what a plan with a question would have included, and `wishes` have not declined.
 pub fn remaining_offer(node: &Node, wishes: Wishes) -> Option<String> {
     let present = &node.service.tuning;
-    let offered = inherit::tuning(present, wishes, offer(node, &node.service.config.data_dir));
+    let offered = inherit::tuning(present, wishes, offer(node));
     let gains = [
         (offered.tls && !present.tls, "close the store to other users", " --tls"),
-        (offered.low_wear && !present.low_wear, "spare the card", " --low-wear"),
+        (offered.low_wear && !present.low_wear, "spare the card or disk", " --low-wear"),
     ];
     let (aims, flags): (Vec<&str>, String) = gains.into_iter().filter(|gain| gain.0).map(|(_, aim, flag)| (aim, flag)).unzip();
     (!aims.is_empty() && node.service.boards.is_none()).then(|| format!("To {}: {SWITCH}{flags}", aims.join(" and ")))
 }
 
 /// An embedded etcd syncs every write, and SQLite does not.
-fn offer(node: &Node, data_dir: &Path) -> Offer {
-    let is_card = Placement::of(&existing_part(data_dir)).is_some_and(|placement| placement.is_card());
-    Offer { tls: tls_conflict(node).is_none(), low_wear: is_card && !node.k3s.has_had_etcd() }
+fn offer(node: &Node) -> Offer {
+    Offer { tls: tls_conflict(node).is_none(), low_wear: !node.k3s.has_had_etcd() }
 }
 
 /// Why mutual TLS on loopback would have no effect, or would lock k3s out, as a clause.
