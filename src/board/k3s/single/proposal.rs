@@ -15,7 +15,7 @@ use crate::board::k3s::model::facts::{StoreKind, carried_files};
 use crate::board::k3s::model::snapshots::Snapshots;
 use crate::board::k3s::model::state::{self, SWITCH};
 use crate::board::machine::mounts::Mounts;
-use crate::board::machine::paths::DISK_VARIABLES;
+use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, DISK_VARIABLES};
 use crate::board::machine::service::tuning::{REQUEST_LIMIT, Tuning};
 use crate::board::restore::{Files, Incoming};
 use crate::config::server_config::server_config;
@@ -276,6 +276,8 @@ impl Proposal {
         }
         Staging::check_replaceable(data_dir)?;
         let (history, sentence) = plan::history(own, bytes, check_space(bytes).is_ok());
+        let job = format!("If a job of yours copies it, have that copy Bramble's backups, by default {DEFAULT_BACKUP_DIR}/*");
+        self.risks.push(format!("{} will no longer hold the cluster. {job}", parent(own.path()).display()));
         self.history = history;
         self.details.insert(0, sentence);
         Ok(())
