@@ -83,6 +83,8 @@ pub struct K3sFacts {
     pub owner_stops_elections: bool,
     /// Whether the embedded etcd's snapshots had a place of the owner's choice, while the backups have the default one.
     pub has_lost_snapshot_place: bool,
+    /// Whether k3s has an embedded etcd whose WAL is in another directory, so that `datastore` does not show it.
+    pub has_separate_wal: bool,
 }
 
 impl StoreKind {
@@ -169,6 +171,8 @@ impl K3sFacts {
             lacks_second_endpoint: service.config.initial_cluster.len() > 1 && !value(ENDPOINT).contains(','),
             serves_sqlite: k3s.serves_sqlite(),
             has_lost_snapshot_place: etcd.root.exists() && service.has_default_backups() && Snapshots::of(settings).had_own_place,
+            has_separate_wal: etcd.db.exists()
+                && settings.list("etcd-arg", None).iter().any(|arg| arg.value.contains("wal-dir=")),
             stops_elections: drop_in.stops_elections(),
             owner_stops_elections: elections::are_off_by_hand(settings, &drop_in.origin()),
             store,
@@ -290,6 +294,7 @@ impl K3sFacts {
             stops_elections: false,
             owner_stops_elections: false,
             has_lost_snapshot_place: false,
+            has_separate_wal: false,
         }
     }
 }

@@ -6,6 +6,7 @@ use super::installation::{Activity, Role};
 use super::journal::Direction;
 use super::token::Fit;
 use crate::finding::Finding;
+use crate::finding::Severity::Note;
 use crate::server::K3sReport;
 
 /// The commands that a finding can name.
@@ -17,6 +18,9 @@ pub const RESTORE: &str = "sudo bramble restore";
 pub const RESTART: &str = "sudo systemctl restart k3s";
 /// It prints the installer's line, which may hold secrets.
 pub const SHOW_INSTALLER: &str = "sudo bramble k3s status";
+
+/// Why a switch does not convert such an etcd, and the command that does.
+pub const SEPARATE_WAL: &str = "k3s's etcd has the etcd-arg `wal-dir`, so only `bramble migrate --from-wal-dir` can convert it";
 
 /// How k3s relates to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +64,7 @@ impl State {
             (_, Datastore::Sqlite(_), Fit::Fits) if is_still_connected => State::Disconnected,
             (_, Datastore::Sqlite(_) | Datastore::Etcd(_), Fit::Fits) if is_copy => State::NotSwitched,
             (_, Datastore::Sqlite(_) | Datastore::Etcd(_), _) => State::Diverged,
+            (_, Datastore::None | Datastore::Missing, Fit::NoCluster) if facts.has_separate_wal => State::NotSwitched,
             (_, Datastore::None, Fit::NoCluster) => State::New,
             (_, Datastore::Missing, Fit::NoCluster) => State::DataMissing,
             (_, Datastore::Bramble, Fit::NoCluster) if has_started && facts.store.kind == StoreKind::Empty => State::DataMissing,
@@ -128,6 +133,7 @@ fn summary(state: State, facts: &K3sFacts) -> String {
         (Role::Agent, _) => "is an agent".into(),
         (Role::Absent, State::Switched) => "is not installed, and will use this store".into(),
         (Role::Absent | Role::Kubeadm, _) => "is not installed".into(),
+        (_, State::NotSwitched) if facts.has_separate_wal => "uses its embedded etcd".into(),
         (_, State::New) => "has no data yet".into(),
         (_, State::DataMissing) => "cannot find its data".into(),
         (_, State::LockedOut) => "does not fit this store".into(),
@@ -157,6 +163,7 @@ fn next_step(state: State, facts: &K3sFacts) -> Option<Finding> {
             finding("k3s-datastore", message, "sudo systemctl disable --now bramble")
         }
         State::Unmanaged | State::Agent | State::External | State::Switched => return None,
+        State::NotSwitched if facts.has_separate_wal => Finding::new(K3sReport::ADVICE, Note, format!("{SEPARATE_WAL}.")),
         State::DataMissing => {
             let message = "k3s has had a cluster, but neither its own datastore nor this store holds it: mount or adopt the disk that \
                            has it, or restore a backup.";

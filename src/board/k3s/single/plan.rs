@@ -166,6 +166,7 @@ fn check_is_supported(facts: &K3sFacts, state: State) -> Result<()> {
             refused(&format!("k3s's server runs as {name}, and this command controls only k3s.service"))
         }
         (_, external @ Datastore::External(_), _) => refusal(&format!("k3s uses {}", external.name()), "Other datastores"),
+        _ if state == State::NotSwitched && facts.has_separate_wal => refused(state::SEPARATE_WAL),
         // Another etcd may have that address, and Bramble's store would then lack the data.
         (_, Datastore::Bramble, _) if !is_known => refused("k3s is set to Bramble's address, but bramble.service is not running"),
         (_, datastore, Some(obstacle)) if *datastore != Datastore::Bramble || state == State::Disconnected => refused(obstacle),
