@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 
 use super::pki::roster::Board;
 use crate::board::k3s::model::handover::IF_LOST;
+use crate::board::machine::service::tuning::LOW_WEAR_ENDS;
 use crate::board::operation::pending;
 use crate::terminal::{CommandError, Plan, Question, Result};
 use facts::Survey;
@@ -58,8 +59,13 @@ pub fn run(command: &Command, options: &Options) -> Result<Surveyed> {
     }
     let rollout = plan::plan(command, directory, &survey).map_err(CommandError::unchanged)?;
     let lines = rollout.notes.iter().flat_map(|note| note.lines()).map(str::to_owned).collect();
-    let question = rollout.question.map_or(Question::IfRisky, |question| Question::Always(question.into()));
-    let mut plan = Plan { lines, risks: Vec::new(), question };
+    let risks = Vec::from_iter(traces.values().any(|k3s| k3s.has_low_wear).then(|| LOW_WEAR_ENDS.to_owned()));
+    let question = match rollout.question {
+        Some(question) => Question::Always(question.into()),
+        None if risks.is_empty() => Question::IfRisky,
+        None => Question::IfAttended,
+    };
+    let mut plan = Plan { lines, risks, question };
     let steps = Steps { rollout: &rollout, options };
     if options.consent.dry_run {
         steps.describe(&mut plan);

@@ -12,7 +12,7 @@ use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, INSTALLED, MEMBER_CERT
 use crate::board::machine::paths::{CLUSTER_DROP_IN, HANDOVER_JOURNAL, TUNING_DROP_IN};
 use crate::board::machine::service::Unit;
 use crate::board::machine::service::k3s::UNIT_DIRS;
-use crate::board::machine::service::tuning::TLS_DIRECTIVE;
+use crate::board::machine::service::tuning::{LOW_WEAR_DIRECTIVE, TLS_DIRECTIVE};
 use crate::board::remote::ssh::Ssh;
 use crate::config::CLUSTER_RECORD_FILES;
 
@@ -56,6 +56,8 @@ pub fn explore(addresses: Vec<String>, directory: &Directory, inspect: &dyn Fn(&
 #[derive(Default)]
 pub struct K3sTraces {
     pub is_server: bool,
+    /// Whether it is in no cluster, and `k3s switch` has given it low wear.
+    pub has_low_wear: bool,
     /// The record of an unfinished change of several servers.
     pub handover: Option<Handover>,
 }
@@ -68,7 +70,7 @@ pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, K3s
         Err(why) => return (Machine::Unreachable(why), K3sTraces::default()),
     };
     let handover = Handover::parse(part(output, "handover")).ok();
-    (parse(output), K3sTraces { is_server: has_part(output, "k3s"), handover })
+    (parse(output), K3sTraces { is_server: has_part(output, "k3s"), has_low_wear: has_part(output, "low-wear"), handover })
 }
 
 /// One line about a machine, which follows its address.
@@ -106,6 +108,7 @@ part unit; printf '%s\n' "$unit"
 part status
 case $unit in *SubState=running*) bramble status -w json --endpoints="${{url:-http://127.0.0.1:2381}}" ;; esac
 for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
+if [ ! -e {CLUSTER_DROP_IN} ] && grep -qx {LOW_WEAR_DIRECTIVE} {TUNING_DROP_IN}; then part low-wear; fi
 part handover; cat {HANDOVER_JOURNAL}
 part end
 }} </dev/null 2>/dev/null

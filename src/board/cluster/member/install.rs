@@ -22,7 +22,7 @@ use crate::board::k3s::model::handover::is_held;
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Service;
-use crate::board::machine::service::tuning::Tuning;
+use crate::board::machine::service::tuning::{LOW_WEAR_ENDS, Tuning};
 use crate::board::machine::store::{self, Aside, Store};
 use crate::board::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::board::remote::membership::{self, Others, Quorum};
@@ -97,6 +97,9 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     let settings = MemberSettings::new(&record.roster, &board).adapt_to(&service.found)?;
     let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;
     let mut plan = report::plan(&decision, &board.name, &options.remove);
+    if service.tuning.low_wear && facts.installed.is_none() {
+        plan.say(format!("Warning: {LOW_WEAR_ENDS}."));
+    }
     plan.question = match &decision.1 {
         Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => Question::ForFlag("Found a new cluster?", "--new-cluster"),
         Some(Doubt::GiveUp(_)) if !options.yes => Question::ForFlag("Give up this board's store?", "--yes"),

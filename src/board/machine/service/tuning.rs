@@ -27,6 +27,11 @@ pub const REQUEST_LIMIT: (&str, &str) = ("ETCD_MAX_REQUEST_BYTES", "2101248");
 /// Serves the status page, which a browser cannot get from the client port without a certificate.
 pub const METRICS: (&str, &str) = ("ETCD_LISTEN_METRICS_URLS", "http://127.0.0.1:2381");
 
+/// The line of [`TUNING_DROP_IN`] that shows low wear.
+pub const LOW_WEAR_DIRECTIVE: &str = "Wants=bramble-lazytime.service";
+/// The consequence of a second member for a board with low wear.
+pub const LOW_WEAR_ENDS: &str = "low wear ends, because a cluster syncs every write and k3s holds leader elections in it";
+
 const NOTICE: &str = "# Written by `bramble k3s`, which overwrites changes. /etc/default/bramble overrides it.";
 /// The variables that a switch can take over from the embedded etcd.
 const INHERITABLE: [&str; 7] = [
