@@ -29,6 +29,8 @@ pub(crate) struct StoppedMember {
     pub(super) wal: PathBuf,
     scratch_parent: PathBuf,
     scratch: Vec<TempDir>,
+    /// Whether the files are a copy of a running member, whose unsynced writes are therefore all there.
+    pub is_live_copy: bool,
     _lock: Option<File>,
 }
 
@@ -90,6 +92,7 @@ impl StoppedMember {
             wal: dirs.wal,
             scratch_parent: scratch_parent.to_owned(),
             scratch: Vec::new(),
+            is_live_copy: false,
             _lock: lock,
             member: dirs.member,
         })
@@ -98,7 +101,15 @@ impl StoppedMember {
     /// A `member` directory that the caller is still building, and has locked.
     pub fn staged(member: &Path, wal: &Path) -> StoppedMember {
         let DataDir { db, wal, .. } = DataDir::of_member(member).with_wal(Some(wal));
-        StoppedMember { member: member.to_owned(), db, wal, scratch_parent: member.to_owned(), scratch: Vec::new(), _lock: None }
+        StoppedMember {
+            member: member.to_owned(),
+            db,
+            wal,
+            scratch_parent: member.to_owned(),
+            scratch: Vec::new(),
+            is_live_copy: false,
+            _lock: None,
+        }
     }
 
     /// Checks every page and row of the checkpoint and every WAL frame that a start needs, and replays the WAL in memory.
@@ -117,6 +128,9 @@ impl StoppedMember {
             let dir = dir.display();
             let last = recovery.log.last;
             return Err(Fault::corrupt(format!("the WAL in {dir} ends at {last}, before the checkpoint at {applied}")));
+        }
+        if self.is_live_copy {
+            recovery.log.may_have_lost = 0;
         }
         replay.apply_recovered(&mut recovery)?;
         let covered = |damage| format!("{damage}. The checkpoint covers those entries, so nothing is lost");

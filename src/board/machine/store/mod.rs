@@ -90,7 +90,9 @@ impl Store {
                 Ok((store, _lock)) => return Ok(store),
                 Err(_) if check_stopped(&config.data_dir).is_err() => {
                     let copy = copy::of_running(config, &scratch_dir(&config.data_dir))?;
-                    Store::lock(copy.path(), None).map(|(store, _lock)| store)
+                    let mut member = StoppedMember::open(copy.path(), None, &scratch_dir(copy.path()))?;
+                    member.is_live_copy = true;
+                    Store::read(&mut member)
                 }
                 Err(fault) if fault.is_from_disk() => Ok(Store::Unreadable(fault.diagnosis())),
                 Err(fault) => Err(fault),
@@ -114,13 +116,12 @@ impl Store {
             return Ok((Store::Missing, None));
         }
         let mut member = StoppedMember::open(data_dir, wal_dir, &scratch_dir(data_dir))?;
-        let store = with_elapsed("Reading the store", || Store::read(&mut member));
-        Ok((store?, Some(member)))
+        Ok((Store::read(&mut member)?, Some(member)))
     }
 
     /// Reads a `member` directory under another name, which no server opens.
     pub fn of_member(dir: &Path) -> Result<Store, Fault> {
-        with_elapsed("Reading the store", || Store::read(&mut StoppedMember::open(dir, None, &scratch_dir(dir))?))
+        Store::read(&mut StoppedMember::open(dir, None, &scratch_dir(dir))?)
     }
 
     /// The summary of an intact store.
@@ -132,7 +133,7 @@ impl Store {
     }
 
     fn read(member: &mut StoppedMember) -> Result<Store, Fault> {
-        Ok(match member.inspect()? {
+        Ok(match with_elapsed("Reading the store", || member.inspect())? {
             Condition::Intact(verified) => Store::Intact(Summary::of(&verified)),
             Condition::Corrupt { defect, salvage: Salvage { stats, losses, view, .. } } => Store::Corrupt {
                 contents: Contents { revision: stats.current, keys: stats.keys },
