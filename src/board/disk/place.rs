@@ -107,7 +107,9 @@ impl Place {
         folder::write(Path::new(DISK_DROP_IN), &settings)?;
         service.reload()?;
         // systemd reads this file at each start, so it switches the directory in one step.
-        folder::write(Path::new(DISK_VARIABLES), &format!("{NOTICE}\nETCD_DATA_DIR='{}'\n", self.dir.display()))
+        folder::write(Path::new(DISK_VARIABLES), &format!("{NOTICE}\nETCD_DATA_DIR='{}'\n", self.dir.display()))?;
+        service.renew_lazytime();
+        Ok(())
     }
 }
 

@@ -208,6 +208,11 @@ impl Service {
         systemctl("daemon-reload").map(drop)
     }
 
+    /// Gives the store's present disk `lazytime`, if its last one had that from the package's unit. The status reports a failure.
+    pub fn renew_lazytime(&self) {
+        _ = systemctl("try-restart bramble-lazytime");
+    }
+
     /// Makes the service start at boot.
     pub fn enable(&self) -> Result<()> {
         systemctl("enable bramble").map(drop)
