@@ -24,8 +24,11 @@ pub fn save_stopped(dir: &Path) -> Result<()> {
     let service = Service::inspect()?;
     let config = &service.config;
     let dirs = config.dirs();
-    if Store::inspect(config)?.intact().is_some_and(|store| store.usage.is_none()) {
-        return Ok(());
+    match Store::inspect(config)? {
+        Store::Intact(store) if store.usage.is_none() => return Ok(()),
+        // That is normal after `k3s leave`, so there is no message. It is no success, because a disk may only be unmounted.
+        Store::Missing => return Err(failure("")),
+        _ => {}
     }
     let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
     let store = member.verify()?;
