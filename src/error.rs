@@ -200,6 +200,11 @@ impl Fault {
         self.details.errno
     }
 
+    /// Whether the store must be given up, while its disk has reported no error.
+    pub(crate) fn needs_new_store(&self) -> bool {
+        self.kind() == FaultKind::Corrupt && !self.is_from_disk() && matches!(self.details.remedy, Some(Remedy::RestoreOrRejoin))
+    }
+
     /// The message without the [`Remedy`].
     pub(crate) fn cause(&self) -> &str {
         &self.details.cause

@@ -112,6 +112,7 @@ fn start(config: Config, serve: impl FnOnce(Config) -> Result<(), Fault>) -> Exi
         let command = match fault.errno() {
             Some(libc::EADDRINUSE) => "sudo ss -ltnp",
             _ if fault.is_no_space() => "df -h",
+            _ if fault.is_corruption() => "sudo bramble restore",
             _ => ctl::SHOW_LOG,
         };
         systemd::failed(&fault.to_string(), command);

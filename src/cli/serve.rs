@@ -18,7 +18,7 @@ use crate::api::v3::{Api, Limits};
 use crate::backup;
 use crate::config::{Config, ExtraConfig, ListenAddr, ListenUrl, Tls};
 use crate::data_dir::FIXTURES;
-use crate::error::Fault;
+use crate::error::{Fault, Installation, Remedy};
 use crate::host::{self, Host};
 use crate::migrate;
 use crate::net::BoxFuture;
@@ -212,7 +212,13 @@ fn start(
 
 /// Words the remedy for this installation, and adds the command that salvages a corrupt store.
 fn explain(fault: &Fault, config: &Config) -> Fault {
-    let text = fault.describe(Setup::of(config).installation());
+    let installation = Setup::of(config).installation();
+    // On a single board, one command chooses between a salvage and the backups. Only this result keeps the fault's kind.
+    if fault.needs_new_store() && installation == Installation::Service && config.initial_cluster.len() <= 1 {
+        let remedy = "Unless this board has peers, salvage the store or restore a backup (`sudo bramble restore`)";
+        return Fault::corrupt(fault.cause()).with_remedy(Remedy::Text(remedy.into()));
+    }
+    let text = fault.describe(installation);
     if !fault.is_corruption() {
         return fault.leading_to(text);
     }
