@@ -147,8 +147,14 @@ fn reversion(ledger: &Ledger, all: &[Chain], store: &Standing<'_>) -> Option<Ori
             newest.states().filter(|state| state.revision > skip.from).map(|state| unix_secs(state.time)).collect();
         highest - skip.from <= MAX_UNSYNCED.into() && lost.iter().all(|time| time.abs_diff(lost[0]) <= relaxed.as_secs() + 1)
     });
-    let is_behind =
-        is_continued || present.is_some() && (store.has_diverged || store.revision < highest || skip.is_some() && !is_expected);
+    let is_behind = match (is_continued, present.is_some()) {
+        (true, _) => true,
+        (false, false) => false,
+        (false, true) => {
+            let has_lost_writes = skip.is_some() && !is_expected;
+            store.has_diverged || store.revision < highest || has_lost_writes
+        }
+    };
     let revision = skip.map_or(store.revision, |skip| skip.from);
     is_behind.then(|| match ledger.skips.iter().rfind(|skip| skip.is_deliberate) {
         Some(restore) => Origin::Restored { from: revision, to: restore.to },

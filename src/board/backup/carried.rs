@@ -72,9 +72,11 @@ pub(super) fn refresh(dirs: &DataDir) -> Result<bool> {
             files.extend(kept.iter().filter(|file| file.path().starts_with(place)).cloned());
         }
     }
-    match board.filter(|_| facts.as_ref().is_some_and(K3sFacts::carries_settings)) {
-        Some((k3s, service)) => files.extend(read_settings(k3s)?.into_iter().chain([K3sRecord::of(k3s, service).to_file()?])),
-        None => files.extend(kept.iter().filter(|file| is_k3s_setting(file.path())).cloned()),
+    match board.zip(facts.as_ref().map(K3sFacts::carries_settings)) {
+        Some(((k3s, service), true)) => {
+            files.extend(read_settings(k3s)?.into_iter().chain([K3sRecord::of(k3s, service).to_file()?]))
+        }
+        _ => files.extend(kept.iter().filter(|file| is_k3s_setting(file.path())).cloned()),
     }
     let files = Attachments::new(files)?;
     // A restore or a switch may have replaced the copy, and the store, meanwhile.

@@ -45,7 +45,7 @@ pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<()> {
     }
     let is_share = mounts.above(dir).any(Mount::is_remote);
     // A share may not let root change the owner, so a new card's user takes the old id.
-    let owner = access::ensure_user(Owner::of(dir).filter(|_| is_share).map(|owner| owner.user))?;
+    let owner = access::ensure_user(if is_share { Owner::of(dir).map(|owner| owner.user) } else { None })?;
     if !dir.exists() {
         create(dir, owner).map_err(|error| CommandError::from(Fault::io("create", dir, &error)).remedy(advice(dir, owner)))?;
         return Ok(sync_dir(parent(dir)).or_else(|_| owner.act(|| sync_dir(parent(dir))))?);

@@ -68,7 +68,9 @@ impl BackupSettings {
         {
             directives += &format!("ReadWritePaths=\"-{}\"\n", unit_text(&path));
         }
-        if let Some(Destination::Directory(dir)) = destination.filter(|_| !interval.is_zero()) {
+        if let Some(Destination::Directory(dir)) = destination
+            && !interval.is_zero()
+        {
             // While the disk is missing, this guess keeps the settings unchanged.
             let point = mounts.holding(dir).map_or(parent(dir), |mount| &mount.point);
             directives.extend(mount_holder(point).map(|unit| format!("[Unit]\nWants={unit}\n")));

@@ -182,8 +182,8 @@ pub fn folder_files(dir: &Path) -> Result<Vec<(String, String)>, String> {
     let mut files = Vec::new();
     for entry in entries.map_err(|error| format!("cannot list {}: {error}", dir.display()))? {
         // The commands write only plain names. An editor's swap or backup file is left out.
-        let name = entry.file_name().into_string().ok().filter(|name| is_plain_word(name) && !name.starts_with('.'));
-        if let Some(name) = name.filter(|_| entry.path().is_file()) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if is_plain_word(&name) && !name.starts_with('.') && entry.path().is_file() {
             files.push((name, folder::read(&entry.path()).map_err(|error| error.cause)?));
         }
     }

@@ -82,12 +82,13 @@ impl Files {
     pub fn without_files(service: &Service, state: Incoming<'_>) -> Files {
         let own = Installation::read().map(|k3s| k3s.tokens(&[])).unwrap_or_default();
         let is_new_board = !service.tuning.is_present() || own.file != Tokens::of_carried(state.carried).carried;
+        let record = if is_new_board { K3sRecord::find(state.carried) } else { None };
         let key = key_of(state.bootstrap);
         let fits = Tokens::of_carried(state.carried).fit(key, true) == Fit::Recoverable;
         Files {
             k3s_files: state.carried.iter().filter(|file| fits && is_of_k3s(file.path())).cloned().collect(),
             lacks_token: own.fit(key, true) == Fit::Lost,
-            tuning: K3sRecord::find(state.carried).filter(|_| is_new_board).and_then(|record| inherit(record.tuning, service)),
+            tuning: record.and_then(|record| inherit(record.tuning, service)),
             ..Files::default()
         }
     }
@@ -144,7 +145,8 @@ impl Files {
 
     fn add(&mut self, file: &Attachment, if_missing: FileAction, if_different: Option<FileAction>) -> Result<()> {
         let action = match fs::read(file.path()) {
-            Ok(own) => if_different.filter(|_| own != file.contents()),
+            Ok(own) if own == file.contents() => None,
+            Ok(_) => if_different,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(if_missing),
             Err(error) => return Err(failure(format!("{}, or add --no-files", Fault::io("read", file.path(), &error)))),
         };

@@ -36,9 +36,10 @@ pub enum Found {
 impl Histories<'_> {
     /// Chooses among the backups that `request` allows and, unless it names a history or a moment, the present store.
     pub fn search(self, request: &RestoreArgs) -> Result<Found> {
-        let store = self.present.contents().filter(|_| request.history.is_none() && request.at.is_none()).map(|contents| {
-            Incumbent { contents, has_losses: self.present.has_losses(), origin: self.ledger.origin(), skips: &self.ledger.skips }
-        });
+        let contents = if request.history.is_none() && request.at.is_none() { self.present.contents() } else { None };
+        let has_losses = self.present.has_losses();
+        let store =
+            contents.map(|contents| Incumbent { contents, has_losses, origin: self.ledger.origin(), skips: &self.ledger.skips });
         let is_replaced = |option: &Choice<'_>| {
             !self.is_continued(option)
                 && store.as_ref().is_some_and(|store| store.has_replaced(option.history.highest_revision()))
@@ -79,7 +80,7 @@ impl Histories<'_> {
         let needs_repair =
             !matches!(self.present, Present::Intact(_)) && !matches!(self.ledger.origin(), Origin::Reverted { .. });
         let own = self.timeline.chains.iter().map(|chain| &chain.full).rfind(|file| self.ledger.has(file));
-        Asker { damaged: own.filter(|_| needs_repair).cloned(), ..Asker::of(self.config) }
+        Asker { damaged: if needs_repair { own.cloned() } else { None }, ..Asker::of(self.config) }
     }
 
     /// Whether the present store wrote the last backup of the history.

@@ -32,8 +32,8 @@ struct Status {
 pub fn explore(addresses: Vec<String>, directory: &Directory, inspect: &dyn Fn(&str) -> Machine) -> Survey {
     let mut survey = Survey::new();
     let mut pending = std::collections::VecDeque::from(addresses);
-    while let Some(address) = pending.pop_front().filter(|_| survey.len() < MAX_ADDRESSES) {
-        if survey.contains_key(&address) {
+    while let Some(address) = pending.pop_front() {
+        if survey.contains_key(&address) || survey.len() == MAX_ADDRESSES {
             continue;
         }
         let machine = inspect(&address);
@@ -126,7 +126,7 @@ fn parse(output: &str) -> Machine {
     // An install replaces damaged files.
     let (Ok((record, Some(this))), Some(ca)) = (Record::parse(&|name| part(name).to_owned()), certified_key(part(CA_CERT)))
     else {
-        return Machine::Standalone { keys: keys.filter(|_| members.len() == 1) };
+        return Machine::Standalone { keys: if members.len() == 1 { keys } else { None } };
     };
     Machine::Installed(Box::new(Card {
         name: this.name,

@@ -25,7 +25,7 @@ pub fn is_expected(dir: &Path, data_dir: &Path) -> Result<bool> {
     }
     let created = folder::read_if_exists(&dir.join(CREATED))?.and_then(|text| parse_time(&text));
     // The directory's last new or removed entry is no older than the store.
-    let store = modified_time(data_dir).ok().filter(|_| DataDir::at(data_dir).member.exists());
+    let store = if DataDir::at(data_dir).member.exists() { modified_time(data_dir).ok() } else { None };
     // The drop-in shows that this card has been in a cluster.
     Ok(!Path::new(CLUSTER_DROP_IN).exists() && is_first_installation(created, store, UNIX_EPOCH + unix_time()))
 }

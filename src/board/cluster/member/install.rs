@@ -132,7 +132,7 @@ fn client_tls(dir: &Path, record: &Record) -> Tls {
 
 fn inspect(service: &Service, dir: &Path, folder: Folder, options: &InstallArgs) -> Result<(InstallFacts, Others)> {
     let Folder { board, record, .. } = &folder;
-    let installed = read_folder(Path::new(INSTALLED)).ok().filter(|_| Path::new(CLUSTER_DROP_IN).exists());
+    let installed = if Path::new(CLUSTER_DROP_IN).exists() { read_folder(Path::new(INSTALLED)).ok() } else { None };
     let is_running_member =
         service.found.is_running() && service.variable("ETCD_LISTEN_PEER_URLS").is_some() && !service.has_loopback_tls();
     let is_update = is_running_member && installed.as_ref().is_some_and(|old| old.ca == folder.ca);
@@ -236,7 +236,7 @@ impl Installer<'_> {
     fn start(&self, decision: &Decision, others: Others) -> Result<ResponseHeader> {
         self.service.stop()?;
         self.prepare_store(decision, others).inspect_err(|_| self.service.undo_stop())?;
-        if let Some(dead) = self.facts.folder.board.replaces.last().filter(|_| self.facts.installed.is_none()) {
+        if let (Some(dead), None) = (self.facts.folder.board.replaces.last(), &self.facts.installed) {
             resume_on_new_card(&self.service, dead);
         }
         self.write_files()?;

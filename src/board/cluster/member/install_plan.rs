@@ -216,10 +216,10 @@ fn value_of(store: &Store) -> Option<String> {
     match store {
         Store::Missing => None,
         Store::Unreadable(why) | Store::Corrupt { cause: why, .. } => Some(format!("cannot be read: {why}")),
-        Store::Intact(store) => store
-            .usage
-            .filter(|_| store.has_contents())
-            .map(|usage| format!("{usage} (keys: {}), and belongs to no current member of this cluster", store.keys)),
+        Store::Intact(store) if !store.has_contents() => None,
+        Store::Intact(Summary { usage, keys, .. }) => {
+            usage.map(|usage| format!("{usage} (keys: {keys}), and belongs to no current member of this cluster"))
+        }
     }
 }
 

@@ -98,8 +98,9 @@ fn read_own_member(service: &Service, unit: &Unit) -> Result<Probe> {
 fn peers(service: &Service, own: &Probe) -> Vec<Target> {
     let mut targets = service.other_boards();
     for member in own.members.iter().filter(|member| member.id != own.member_id) {
-        let url = member.client_ur_ls.first().filter(|_| !targets.iter().any(|target| target.name == member.name));
-        targets.extend(url.map(|url| Target { name: member.name.clone(), url: url.clone() }));
+        if targets.iter().all(|target| target.name != member.name) && !member.client_ur_ls.is_empty() {
+            targets.push(Target { name: member.name.clone(), url: member.client_ur_ls[0].clone() });
+        }
     }
     targets
 }

@@ -139,13 +139,12 @@ impl Rejoiner<'_> {
 
     /// Makes this board a learner of the cluster, with that learner's store or none. `own` is its running member.
     fn prepare(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<RunningCluster> {
-        let healthy = own.filter(|own| own.has_quorum);
-        if let Some(own) = healthy {
+        if let Some(own) = own.filter(|own| own.has_quorum) {
             self.leave_quorum(own, is_source_named)?;
         }
         let mut found = self.find(is_source_named)?;
         let cluster = found.quorum.view();
-        let running = own.filter(|_| healthy.is_none());
+        let running = own.filter(|own| !own.has_quorum);
         if let Some(member) = running.and_then(|own| listed(&cluster, self.board, own.cluster_id, own.member_id)) {
             return check_is_learner(member).map(|()| found);
         }
@@ -290,7 +289,7 @@ pub fn decide(store: &Summary, verdict: Option<Verdict>, board: &Board, cluster:
         store.members.iter().any(|own| own.id == store.member_id && !own.name.is_empty() && own.client_ur_ls.is_empty());
     // The ids are not enough: a forced cluster keeps them, and so does a restore with the old token.
     let may_be_member = verdict.is_none() && !store.is_alone() && !has_abandoned && !is_restored;
-    if let Some(member) = listed(cluster, board, store.cluster_id, store.member_id).filter(|_| may_be_member) {
+    if may_be_member && let Some(member) = listed(cluster, board, store.cluster_id, store.member_id) {
         return check_is_learner(member).map(|()| Fate::Keep);
     }
     let has_own_history = store.is_alone() && store.usage.is_some() || verdict == Some(Verdict::Conflict) || has_abandoned;
@@ -300,7 +299,7 @@ pub fn decide(store: &Summary, verdict: Option<Verdict>, board: &Board, cluster:
 /// The cluster's member with these ids, if it is at `board`.
 fn listed<'c>(cluster: &'c ClusterView, board: &Board, cluster_id: u64, member_id: u64) -> Option<&'c Member> {
     let is_own = |member: &&Member| member.id == member_id && member.peer_ur_ls.contains(&board.url(PEER_PORT));
-    cluster.members.iter().find(is_own).filter(|_| cluster.id == cluster_id)
+    if cluster.id == cluster_id { cluster.members.iter().find(is_own) } else { None }
 }
 
 /// A learner is the work of an interrupted run, and only lacks its promotion.

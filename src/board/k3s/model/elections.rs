@@ -28,7 +28,7 @@ pub fn directives_for_sole_server(settings: &Settings) -> String {
         name.starts_with("CATTLE_ELECTION_") && !TIMINGS.lines().any(|line| line == format!("{name}={value}"))
     };
     let has_own_timings = settings.environment.iter().any(is_owners);
-    TIMINGS.lines().filter(|_| !has_own_timings).map(|line| format!("Environment={line}\n")).collect()
+    if has_own_timings { String::new() } else { TIMINGS.lines().map(|line| format!("Environment={line}\n")).collect() }
 }
 
 /// Whether the owner has turned an election off, outside the drop-in `own`.

@@ -135,8 +135,8 @@ impl StoreFacts {
         let exists = service.config.dirs().member.exists();
         let may_run = matches!(k3s.role, Role::Server(Activity::Running) | Role::OtherUnit(_)) || carried.is_none();
         let is_client = may_run && service.found.is_running() && !k3s.datastore(service).is_own() && !k3s.serves_sqlite();
-        let token = file.filter(|_| is_client).or(carried);
-        StoreFacts { kind: kind(!exists), bootstrap_key: token.filter(|_| exists).map(|token| token.key), api_servers: 0 }
+        let key = if is_client { file.or(carried) } else { carried }.map(|token| token.key);
+        StoreFacts { kind: kind(!exists), bootstrap_key: if exists { key } else { None }, api_servers: 0 }
     }
 }
 

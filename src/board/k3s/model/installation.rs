@@ -167,8 +167,9 @@ fn activity(unit: &Unit) -> Activity {
 
 /// The time since the unit's process has started.
 fn age(unit: &Unit) -> Option<Duration> {
-    let started = unit.property("ExecMainStartTimestampMonotonic").parse().ok().filter(|_| unit.property("MainPID") != "0")?;
-    Duration::try_from(clock_gettime(ClockId::Monotonic)).ok()?.checked_sub(Duration::from_micros(started))
+    let started = unit.property("ExecMainStartTimestampMonotonic").parse().ok()?;
+    let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).ok()?;
+    if unit.property("MainPID") == "0" { None } else { now.checked_sub(Duration::from_micros(started)) }
 }
 
 fn role_without_unit() -> Role {

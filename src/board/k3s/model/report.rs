@@ -41,7 +41,8 @@ impl Assessment {
         let mut lines = vec![("k3s", self.report.summary.clone())];
         for Finding { severity, message, command, .. } in &self.report.findings {
             lines.push((severity.name(), message.clone()));
-            let record = K3sRecord::find(&carried_files(&self.service)).filter(|_| command.as_deref() == Some(SHOW_INSTALLER));
+            let record =
+                if command.as_deref() == Some(SHOW_INSTALLER) { K3sRecord::find(&carried_files(&self.service)) } else { None };
             let command = record.map(|record| record.installer_line()).or(command.clone());
             lines.extend(command.map(|command| ("", format!("run: {command}"))));
         }

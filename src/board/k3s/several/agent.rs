@@ -33,6 +33,8 @@ pub fn run(name: &str, argument: Option<&str>, timeout: Duration, invocation: &I
 
 fn take_by_hand(name: &str, argument: Option<&str>, timeout: Duration, operation: &Operation) -> Result<()> {
     let record = inspect::record()?;
+    let remedy = "See \"Without ssh\" in /usr/share/doc/bramble/docs/migration.md";
+    let unknown = || misuse("unknown step, or wrong argument").remedy(remedy);
     let step = match (name, argument) {
         ("prepare", Some(dir)) => {
             check_can_prepare(Path::new(dir))?;
@@ -45,13 +47,12 @@ fn take_by_hand(name: &str, argument: Option<&str>, timeout: Duration, operation
         ("revert", None) if record.has_served && record.stage != Stage::Reverting => {
             return Err(failure("the old etcd may lack writes").remedy("Return with `bramble k3s leave --ssh`"));
         }
-        _ => serde_json::from_value(name.into()).ok().filter(|_| argument.is_none()).ok_or_else(|| {
-            misuse("unknown step, or wrong argument").remedy("See \"Without ssh\" in /usr/share/doc/bramble/docs/migration.md")
-        })?,
+        (_, None) => serde_json::from_value(name.into()).map_err(|_| unknown())?,
+        (_, Some(_)) => return Err(unknown()),
     };
     claim()?;
     let record = take(&step, timeout, operation)?;
-    if let Some(end) = record.log_end.filter(|_| matches!(record.stage, Stage::Held | Stage::Drained)) {
+    if let (Some(end), Stage::Held | Stage::Drained) = (record.log_end, record.stage) {
         println_lossy!("The log ends at term {}, index {}.", end.term, end.index);
     }
     println_lossy!("Done. This board's stage: {}.", stage_name(record.stage));

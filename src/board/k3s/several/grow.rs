@@ -10,7 +10,7 @@ use crate::terminal::CommandError;
 /// Copies a server's token to those of the boards `names` that have no k3s, and prints the installer's line. A failure is only a warning.
 pub fn invite(boards: &Surveyed, names: &[&str], ssh: &Ssh) {
     let guests = Vec::from_iter(boards.others.iter().filter(|board| names.contains(&board.name.as_str())));
-    let Some(server) = boards.k3s_servers.first().filter(|_| !guests.is_empty()) else { return };
+    let (Some(server), Some(_)) = (boards.k3s_servers.first(), guests.first()) else { return };
     let warn = |error: CommandError| println_escaped!("Warning: cannot pass k3s's token on: {error}.");
     let invitation: Invitation = match Session::open(ssh, server).and_then(|mut session| session.call(&AgentRequest::Invite)) {
         Ok(invitation) => invitation,

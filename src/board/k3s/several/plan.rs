@@ -37,7 +37,8 @@ pub fn check(names: &[&str], reports: &[Report], goal: Direction) -> Result<()> 
         return if goal == Direction::Leave { Ok(()) } else { Err(refusal) };
     }
     let is_on_etcd = |stage: Stage| matches!(stage, Stage::Etcd | Stage::Prepared) || stage.is_returning();
-    if let Some(&at) = boards.at(&[Stage::Etcd]).first().filter(|_| !reports.iter().all(|report| is_on_etcd(report.record.stage)))
+    if let Some(&at) = boards.at(&[Stage::Etcd]).first()
+        && !reports.iter().all(|report| is_on_etcd(report.record.stage))
     {
         return Err(failure(format!("{} has no record of the other boards' switch", names[at])).remedy(IF_LOST));
     }

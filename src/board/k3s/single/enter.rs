@@ -100,9 +100,8 @@ fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<
     let has_worked = proposal.step == Switch::Adjust && node.facts.is_running() && node.journal.is_none();
     let previous = node.service.tuning.clone();
     // A k3s that starts replaces this record.
-    let record =
-        K3sRecord::find(&carried_files(&node.service)).filter(|_| matches!(proposal.step, Switch::Select | Switch::Continue(_)));
-    let record = record.filter(|_| node.facts.store.bootstrap_key.is_some());
+    let has_cluster = matches!(proposal.step, Switch::Select | Switch::Continue(_)) && node.facts.store.bootstrap_key.is_some();
+    let record = if has_cluster { K3sRecord::find(&carried_files(&node.service)) } else { None };
     journal.save()?;
     let started = match prepare(node, proposal, &mut journal).and_then(|()| commit(node, proposal, &journal)) {
         Err(error) if !has_worked => return Err(release::recover(node, journal, error)),

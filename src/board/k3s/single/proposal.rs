@@ -135,9 +135,8 @@ impl Proposal {
         let is_apart = |one: &Path, other: &Path| {
             Placement::of(one).zip(Placement::of(other)).is_some_and(|(one, other)| !one.shares_file_system(&other))
         };
-        let Some(mount) = mounts.holding(&data).filter(|_| is_apart(&data, &store) && volatility(&data).is_none()) else {
-            return Ok(());
-        };
+        let own_disk = if is_apart(&data, &store) && volatility(&data).is_none() { mounts.holding(&data) } else { None };
+        let Some(mount) = own_disk else { return Ok(()) };
         let command = format!("sudo bramble disk {}", shell_word(&mount.point));
         let is_chosen = Path::new(DISK_VARIABLES).exists() || config.wal_dir.is_some() || is_apart(&store, Path::new("/var/lib"));
         if is_chosen || self.step.source().is_none() {
@@ -175,14 +174,14 @@ impl Proposal {
         if node.service.boards.is_some() && wishes.tls.take() == Some(false) {
             return Err(refused("this board is a member of a Bramble cluster, which always uses mutual TLS"));
         }
-        let conflict = tls_conflict(node);
-        if let Some(conflict) =
-            conflict.as_ref().filter(|_| wishes.tls.is_some_and(|tls| tls != present.tls || tls && node.facts.is_open))
-        {
+        let needs_control = match wishes.tls {
+            Some(true) => !present.tls || node.facts.is_open,
             // Settings that have no effect can always be removed.
-            if wishes.tls == Some(true) || node.facts.obstacle.is_some() {
-                return Err(refused(&format!("the TLS settings cannot be changed, because {conflict}")));
-            }
+            Some(false) => present.tls && node.facts.obstacle.is_some(),
+            None => false,
+        };
+        if needs_control && let Some(conflict) = tls_conflict(node) {
+            return Err(refused(&format!("the TLS settings cannot be changed, because {conflict}")));
         }
         if node.facts.store.kind == StoreKind::Shared {
             return match wishes.low_wear {
@@ -286,7 +285,7 @@ impl Proposal {
     /// The quota that the service will have.
     fn quota(&self, node: &Node) -> Option<u64> {
         let name = "ETCD_QUOTA_BACKEND_BYTES";
-        let inherited = self.tuning.variables.get(name).filter(|_| owners_value(node, name).is_none());
+        let inherited = if owners_value(node, name).is_none() { self.tuning.variables.get(name) } else { None };
         let config = inherited.and_then(|value| server_config(&[], &[(name.into(), value.clone())]).ok());
         config.as_ref().unwrap_or(&node.service.config).quota_backend_bytes
     }
@@ -308,7 +307,7 @@ impl Proposal {
         if matches!(self.step, Switch::Fresh(_)) {
             let keys = node.store.as_ref().map_or(0, |store| store.keys);
             self.risks.push(format!("Kubernetes loses the store's {keys} keys. The old store and its backups are kept"));
-        } else if let Some(obstacle) = state::token_obstacle(facts.fit()).filter(|_| self.step == Switch::Select) {
+        } else if let (Switch::Select, Some(obstacle)) = (&self.step, state::token_obstacle(facts.fit())) {
             self.details.push(format!("{obstacle} before you install k3s. Otherwise it will not start."));
         }
     }

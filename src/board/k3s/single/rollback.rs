@@ -41,7 +41,8 @@ pub fn restore_settings(node: &Node, journal: Journal, previous: &Tuning) -> Res
 pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<String> {
     // Since an interrupted run, the store may have been restored, or may have gained members.
     let is_copy = StoreKind::of(&node.service, &Store::inspect(&node.service.config)?, Some(&journal)) == StoreKind::Copy;
-    let Some(source) = journal.source.clone().filter(|_| is_copy && node.facts.obstacle.is_none()) else {
+    let source = if is_copy && node.facts.obstacle.is_none() { journal.source.clone() } else { None };
+    let Some(source) = source else {
         journal.remove()?;
         return Ok("k3s stays set to use Bramble, which has all of its data".into());
     };
