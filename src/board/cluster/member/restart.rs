@@ -26,16 +26,6 @@ pub struct StartedWith {
     is_binary_outdated: bool,
 }
 
-/// Why a member needs a restart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RestartCause {
-    OwnAddress,
-    Key,
-    MemberSettings,
-    Binary,
-    PeerAddresses,
-}
-
 impl StartedWith {
     /// Inspects the running service. Call it before the installed files change: they stand in for what `/proc` does not show.
     pub fn inspect(unit: &Unit) -> Result<StartedWith> {
@@ -49,31 +39,25 @@ impl StartedWith {
 
     /// Restarts the member if it needs that for the files that are now installed. Fails if the cluster cannot spare it.
     pub fn restart_if_outdated(&self, settings: &MemberSettings, roster: &Roster, service: &Service) -> Result<()> {
-        let own = probe::local(&service.tls);
-        let has_lost_peers = own.as_ref().is_ok_and(|own| self.has_lost_peers(own, roster));
-        let Some(change) = self.change(settings)?.or(has_lost_peers.then_some(RestartCause::PeerAddresses)) else {
-            println_lossy!("Updated {INSTALLED}. The running member reloads its certificates and the revoked keys.");
-            return Ok(());
-        };
-        let what = change.describe();
-        // The new certificate is not valid at the old address, so a member that has moved cannot go on as it is.
-        let condition = if change == RestartCause::OwnAddress { Restart::Regardless } else { Restart::IfSpare };
-        println_lossy!("Restarting the member for {what}.");
-        service.restart(condition).map_err(|error| error.within("the folder is installed, but"))
-    }
-
-    fn change(&self, settings: &MemberSettings) -> Result<Option<RestartCause>> {
         let wanted: BTreeMap<String, String> = Unit::query()?.environment()?.into_iter().collect();
         let differs = |name: &str| wanted.get(name) != self.environment.get(name).filter(|value| !value.is_empty());
         // A member with a quorum learns of new and moved boards from the cluster.
         let mut names = settings.variables().map(|(name, _)| name).filter(|name| !name.starts_with(PEER_URLS));
-        let changes = [
-            (differs(OWN_URL), RestartCause::OwnAddress),
-            (self.key != folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?, RestartCause::Key),
-            (names.any(differs), RestartCause::MemberSettings),
-            (self.is_binary_outdated, RestartCause::Binary),
+        let causes = [
+            (differs(OWN_URL), "its new address"),
+            (self.key != folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?, "its new key"),
+            (names.any(differs), "its new settings"),
+            (self.is_binary_outdated, "the new binary"),
+            (probe::local(&service.tls).is_ok_and(|own| self.has_lost_peers(&own, roster)), "the new addresses of its peers"),
         ];
-        Ok(changes.into_iter().find_map(|(is_found, change)| is_found.then_some(change)))
+        let Some((_, what)) = causes.into_iter().find(|(is_found, _)| *is_found) else {
+            println_lossy!("Updated {INSTALLED}. The running member reloads its certificates and the revoked keys.");
+            return Ok(());
+        };
+        // The new certificate is not valid at the old address, so a member that has moved cannot go on as it is.
+        let condition = if differs(OWN_URL) { Restart::Regardless } else { Restart::IfSpare };
+        println_lossy!("Restarting the member for {what}.");
+        service.restart(condition).map_err(|error| error.within("the folder is installed, but"))
     }
 
     /// Whether the member has no quorum, and dials some peer at no URL that the roster gives for it.
@@ -85,17 +69,5 @@ impl StartedWith {
             })
         };
         !own.has_quorum && own.members.iter().any(is_lost)
-    }
-}
-
-impl RestartCause {
-    fn describe(self) -> &'static str {
-        match self {
-            RestartCause::OwnAddress => "its new address",
-            RestartCause::Key => "its new key",
-            RestartCause::MemberSettings => "its new settings",
-            RestartCause::Binary => "the new binary",
-            RestartCause::PeerAddresses => "the new addresses of its peers",
-        }
     }
 }
