@@ -4,15 +4,13 @@ use std::path::Path;
 
 use super::carried;
 use crate::backup::{
-    BackupFile, Compression, Destination, Encoding, Ledger, Recipient, SnapshotWriter, Target, next_sequence, read_includes,
-    save, scratch_dir,
+    BackupFile, Compression, Destination, Encoding, Ledger, Recipient, SnapshotWriter, Target, next_sequence, read_includes, save,
 };
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::Service;
-use crate::board::machine::store::Store;
+use crate::board::machine::store::{Store, open_stopped};
 use crate::board::operation::{self, Kind};
 use crate::host::system_time;
-use crate::server::offline::StoppedMember;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Result, failure};
 
@@ -30,7 +28,7 @@ pub fn save_stopped(dir: &Path) -> Result<()> {
         Store::Missing => return Err(failure("")),
         _ => {}
     }
-    let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
+    let mut member = open_stopped(config)?;
     let store = member.verify()?;
     carried::refresh(&dirs)?;
     let includes = config.backups.as_ref().map_or(&[][..], |backups| &backups.includes);

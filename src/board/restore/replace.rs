@@ -25,8 +25,7 @@ use crate::board::k3s::model::record::K3sRecord;
 use crate::board::k3s::model::report::print_step_after_replacement;
 use crate::board::machine::paths::SALVAGE;
 use crate::board::machine::service::Service;
-use crate::board::machine::store::block_empty_start;
-use crate::server::offline::StoppedMember;
+use crate::board::machine::store::{Aside, block_empty_start, open_stopped};
 use crate::server::{DatedRevision, record_restore};
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Result, failure};
@@ -60,7 +59,7 @@ pub fn replace(
             _ = service.start();
         }
     })?;
-    let old_store = service.move_store_aside()?;
+    let old_store = service.move_store_aside(Aside::Old)?;
     files.update_carried(service)?;
     let options = RestoreOptions { bump_revision: revision.abs_diff(state.contents.revision), ..RestoreOptions::default() };
     let restored = with_progress(|progress| state.backup.restore(&service.restore_config(), options, progress));
@@ -103,7 +102,7 @@ fn final_state(service: &Service, backup: Option<Checked>, base: Option<&Source>
     let salvage = Path::new(SALVAGE);
     let mut old_revision = 0;
     if config.dirs().member.exists() {
-        let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &reader.scratch)?;
+        let mut member = open_stopped(config)?;
         journal::remove_salvage()?;
         let store = match base {
             Some(source) => {

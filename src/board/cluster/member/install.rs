@@ -23,7 +23,7 @@ use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INST
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::{LOW_WEAR_ENDS, Tuning};
-use crate::board::machine::store::{self, Aside, Store};
+use crate::board::machine::store::{Aside, Store};
 use crate::board::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::board::remote::membership::{self, Others, Quorum};
 use crate::board::remote::probe;
@@ -245,9 +245,7 @@ impl Installer<'_> {
 
     /// Prepares the stopped service's store, and the cluster, for this member's start.
     fn prepare_store(&self, (action, question): &Decision, others: Others) -> Result<()> {
-        let data_dir = &self.service.config.data_dir;
-        let wal_dir = self.service.config.wal_dir.as_deref();
-        let (store, _lock) = Store::lock(data_dir, wal_dir)?;
+        let (store, _lock) = Store::lock(&self.service.config.data_dir, self.service.config.wal_dir.as_deref())?;
         let (final_action, final_question) = self.facts.decide(&self.record.roster, || Ok(store))?;
         if final_action != *action || final_question.as_ref().map(discriminant) != question.as_ref().map(discriminant) {
             return Err(failure("this board's store has been written to since its inspection")
@@ -263,8 +261,7 @@ impl Installer<'_> {
             _ => return Ok(()),
         }
         let kind = if matches!(question, Some(Doubt::GiveUp(_))) { Aside::Old } else { Aside::Unused };
-        store::move_aside(data_dir, wal_dir, kind)?;
-        Ok(())
+        self.service.move_store_aside(kind).map(drop)
     }
 
     /// Installs the files and enables the service. The configuration is generated again from the validated roster.

@@ -12,7 +12,7 @@ use crate::board::cluster::pki::roster::{Board, PEER_PORT, Roster};
 use crate::board::machine::folder;
 use crate::board::machine::paths::FOUNDING_SETTINGS;
 use crate::board::machine::service::Service;
-use crate::board::machine::store::{Store, Summary};
+use crate::board::machine::store::{Aside, Store, Summary};
 use crate::board::operation::{self, Invocation, Kind, Operation};
 use crate::board::remote::membership::{self, ClusterView, Quorum};
 use crate::board::remote::probe::{self, Probe, Target};
@@ -162,7 +162,7 @@ impl Rejoiner<'_> {
         println_lossy!("Joining the cluster of {}.", found.source);
         folder::remove(Path::new(FOUNDING_SETTINGS))?;
         found.quorum.admit(self.roster, &Board { replaces: vec![self.board.name.clone()], ..self.board.clone() })?;
-        self.service.move_store_aside()?;
+        self.service.move_store_aside(Aside::Old)?;
         self.remove_unfinished_restore()?;
         Ok(found)
     }

@@ -4,6 +4,7 @@
 //! In a cluster, the same change turns the leader elections on, so no server shares the store without them.
 
 use std::path::Path;
+use std::time::Duration;
 
 use super::config::{ENDPOINT, Origin};
 use super::datastore::Datastore;
@@ -17,6 +18,9 @@ use crate::board::machine::folder::{self, NOTICE};
 use crate::board::machine::paths::{K3S_DROP_IN, RESTART_MARKER};
 use crate::board::machine::service::{Service, k3s};
 use crate::terminal::Result;
+
+/// How long k3s's start is awaited. Its unit has no limit.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Where k3s gets the settings.
 #[derive(Debug, PartialEq, Eq)]
@@ -66,7 +70,7 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
     {
         println_lossy!("Restarting k3s. Its pods keep running.");
         k3s::restart()?;
-        if waits && !k3s::wait_until_ready() {
+        if waits && !k3s::wait_until(START_TIMEOUT, &|| true) {
             println_lossy!("Warning: k3s is not ready yet: see `sudo journalctl -u k3s`.");
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::inspect::{lock_held_etcd, propose};
 use super::protocol::argument;
-use crate::backup::{Encoding, SnapshotWriter, Target, save, scratch_dir};
+use crate::backup::{Encoding, SnapshotWriter, Target, save};
 use crate::board::cluster::member::install;
 use crate::board::cluster::pki::certificates;
 use crate::board::cluster::pki::roster::Roster;
@@ -24,14 +24,13 @@ use crate::board::k3s::single::{etcd_duties, sqlite};
 use crate::board::machine::folder::{self, CA_CERT, CREATED};
 use crate::board::machine::paths::HANDOVER_DIR;
 use crate::board::machine::service::{Service, k3s};
-use crate::board::machine::store::{self, Aside};
+use crate::board::machine::store::{self, Aside, open_stopped};
 use crate::board::operation::Operation;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::host::crc32c::crc32c;
 use crate::migrate::{self, EtcdMember, Outcome};
 use crate::net::local::is_local;
-use crate::server::offline::StoppedMember;
 use crate::terminal::{Result, failure};
 
 /// A directory beside k3s's datastore for temporary copies of the data. Dropping it removes them.
@@ -53,7 +52,7 @@ impl Scratch {
     /// Saves the stopped member of `config` as a plain snapshot, with the whole of its log.
     pub fn save(&self, config: &Config) -> Result<PathBuf> {
         let path = self.0.join("snapshot.db");
-        let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
+        let mut member = open_stopped(config)?;
         save(member.verify()?.view, SnapshotWriter::new(Target::open(&path)?, &path, &Encoding::default())?, &|_, _, _| {})?;
         Ok(path)
     }
@@ -116,7 +115,7 @@ fn clear_store(service: &Service) -> Result<()> {
     service.disable()?;
     service.stop()?;
     service.link_data_dir()?;
-    store::move_aside(&service.config.data_dir, service.config.wal_dir.as_deref(), Aside::Unused)?;
+    service.move_store_aside(Aside::Unused)?;
     discard_conversion(&service.config)
 }
 

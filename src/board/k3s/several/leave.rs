@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use super::enter::Scratch;
 use super::inspect::join_file;
-use crate::backup::scratch_dir;
 use crate::board::k3s::model::config::{Origin, Settings};
 use crate::board::k3s::model::datastore::Datastore;
 use crate::board::k3s::model::handover::{self, Handover, LogEnd, Stage};
@@ -21,13 +20,12 @@ use crate::board::machine::folder::{self, INSTALLED};
 use crate::board::machine::paths::CLUSTER_DROP_IN;
 use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::service::{Service, k3s};
-use crate::board::machine::store::move_files_aside;
+use crate::board::machine::store::{Aside, move_files_aside, open_stopped};
 use crate::board::remote::membership::resolve;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::migrate::has_writes_after;
 use crate::pending_file::parent;
-use crate::server::offline::StoppedMember;
 use crate::terminal::{Result, failure};
 
 /// Holds k3s down.
@@ -49,7 +47,7 @@ pub fn drain(record: &mut Handover, converted: Option<i64>) -> Result<()> {
 }
 
 fn read_log_end(config: &Config, converted: Option<i64>) -> Result<LogEnd> {
-    let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
+    let mut member = open_stopped(config)?;
     let mut store = member.verify()?;
     let hash = store.view.keyspace.hash_kv(0)?.map_err(|error| failure(format!("cannot hash the store: {error:?}")))?.hash;
     let is_unchanged = converted.map(|revision| has_writes_after(&mut store, revision)).transpose()? == Some(false);
@@ -211,7 +209,7 @@ pub fn clean() -> Result<()> {
     let settings = Installation::read()?.settings;
     drop(Scratch::of(&settings));
     folder::remove(&join_file(&settings))?;
-    service.move_store_aside()?;
+    service.move_store_aside(Aside::Old)?;
     discard_conversion(&service.config)?;
     folder::remove(Path::new(CLUSTER_DROP_IN))?;
     Tuning::default().write(&service)?;

@@ -151,11 +151,7 @@ fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<()> {
             keep_aside(&node.k3s.settings.server_dir().join(name))?;
         }
     }
-    store::move_aside(
-        &config.data_dir,
-        config.wal_dir.as_deref(),
-        if kind == StoreKind::Empty { Aside::Unused } else { Aside::Old },
-    )?;
+    node.service.move_store_aside(if kind == StoreKind::Empty { Aside::Unused } else { Aside::Old })?;
     // The old store has taken its token along.
     folder::remove(&config.dirs().carried_files())?;
     if *step == Switch::Fresh(None) {

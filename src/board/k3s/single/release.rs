@@ -12,7 +12,7 @@ use crate::board::k3s::model::journal::Journal;
 use crate::board::k3s::model::token::Fit;
 use crate::board::machine::service::k3s;
 use crate::board::machine::service::tuning::Tuning;
-use crate::board::machine::store::Store;
+use crate::board::machine::store::{Aside, Store};
 use crate::config::Config;
 use crate::error::Fault;
 use crate::terminal::progress::{with_elapsed, with_progress};
@@ -107,7 +107,7 @@ pub fn finish(node: &Node, journal: Journal) -> Result<()> {
     start_k3s(node)?;
     let kind = StoreKind::of(service, &Store::inspect(config)?, Some(&journal));
     if kind == StoreKind::Copy {
-        service.move_store_aside()?;
+        service.move_store_aside(Aside::Old)?;
     }
     // A store that still holds a cluster stays closed.
     if matches!(kind, StoreKind::Copy | StoreKind::Empty) {

@@ -6,18 +6,16 @@ use std::time::Duration;
 
 use super::facts::Node;
 use super::release;
-use crate::backup::scratch_dir;
 use crate::board::k3s::model::facts::StoreKind;
 use crate::board::k3s::model::journal::{Journal, Source};
 use crate::board::machine::folder;
 use crate::board::machine::service::k3s;
 use crate::board::machine::service::tuning::Tuning;
-use crate::board::machine::store::{self, Store};
+use crate::board::machine::store::{self, Store, open_stopped};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::migrate::{self, EtcdMember};
 use crate::pending_file::{parent, sync_dir};
-use crate::server::offline::StoppedMember;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Result};
 
@@ -57,11 +55,9 @@ pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<Str
 
 /// Makes the stopped k3s select the datastore `source`, after bringing that up to date.
 fn give_back(node: &Node, source: &Source) -> Result<()> {
-    let has_writes = {
-        let config = &node.service.config;
-        let mut member = StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))?;
-        with_elapsed("Reading the store", || migrate::has_writes_after(&mut member.verify()?, source.revision))?
-    };
+    let mut store = open_stopped(&node.service.config)?;
+    let has_writes = with_elapsed("Reading the store", || migrate::has_writes_after(&mut store.verify()?, source.revision))?;
+    drop(store);
     let Some(kept) = &source.etcd_member else {
         // Since an interrupted run, the old database may have been deleted.
         if has_writes || !node.k3s.has_sqlite_data() {

@@ -11,8 +11,6 @@ use crate::terminal::Result;
 
 /// The directories in which k3s's installer and distributions' packages put the unit.
 pub const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
-/// How long a start is awaited. The unit itself has no limit.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The unit, if k3s is installed as a server.
 pub fn query() -> Option<Unit> {
@@ -49,11 +47,6 @@ pub fn start() -> Result<()> {
 /// Stops k3s, and returns when it has exited. Its pods keep running.
 pub fn stop() -> Result<()> {
     systemctl("stop k3s").map(drop)
-}
-
-/// Waits until k3s has reported that it is ready. Returns whether it has.
-pub fn wait_until_ready() -> bool {
-    wait_until(START_TIMEOUT, &|| true)
 }
 
 /// Waits until k3s is ready and `condition` holds. Returns whether that has happened within `timeout`.

@@ -229,8 +229,8 @@ impl Service {
     }
 
     /// Moves the stopped service's store aside. Returns the data directory that now holds it, if there was one.
-    pub fn move_store_aside(&self) -> Result<Option<PathBuf>> {
-        Ok(store::move_aside(&self.config.data_dir, self.config.wal_dir.as_deref(), Aside::Old)?)
+    pub fn move_store_aside(&self, kind: Aside) -> Result<Option<PathBuf>> {
+        Ok(store::move_aside(&self.config.data_dir, self.config.wal_dir.as_deref(), kind)?)
     }
 
     /// The configuration with which to restore a backup: a new cluster of this member alone. The random token gives it ids

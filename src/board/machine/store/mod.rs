@@ -22,6 +22,11 @@ pub use copy::copy_tree;
 /// How often a running member is copied before its corruption is believed.
 const COPY_ATTEMPTS: usize = 3;
 
+/// Locks the store of the stopped service that has `config`.
+pub fn open_stopped(config: &Config) -> Result<StoppedMember, Fault> {
+    StoppedMember::open(&config.data_dir, config.wal_dir.as_deref(), &scratch_dir(&config.data_dir))
+}
+
 /// The state of a data directory.
 #[derive(Clone)]
 pub enum Store {
