@@ -16,20 +16,18 @@ use crate::board::k3s::model::datastore::{Datastore, is_tombstone};
 use crate::board::k3s::model::facts::{self, API_SERVERS};
 use crate::board::k3s::model::handover::{self, Handover, LogEnd, Stage};
 use crate::board::k3s::model::installation::{Installation, Role};
-use crate::board::k3s::single::enter::back_up;
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
-use crate::board::k3s::single::release::discard_conversion;
 use crate::board::k3s::single::rollback::rename;
-use crate::board::k3s::single::{etcd_duties, sqlite};
+use crate::board::k3s::single::{enter, etcd_duties, sqlite};
 use crate::board::machine::folder::{self, CA_CERT, CREATED};
 use crate::board::machine::paths::HANDOVER_DIR;
 use crate::board::machine::service::{Service, k3s};
-use crate::board::machine::store::{self, Aside, open_stopped};
+use crate::board::machine::store::{self, Aside, discard_staging, open_stopped};
 use crate::board::operation::Operation;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::host::crc32c::crc32c;
-use crate::migrate::{self, EtcdMember, Outcome};
+use crate::migrate::{EtcdMember, History};
 use crate::net::local::is_local;
 use crate::terminal::{Result, failure};
 
@@ -116,7 +114,7 @@ fn clear_store(service: &Service) -> Result<()> {
     service.stop()?;
     service.link_data_dir()?;
     service.move_store_aside(Aside::Unused)?;
-    discard_conversion(&service.config)
+    discard_staging(&service.config)
 }
 
 /// Converts etcd's member, and then makes that state a cluster of its own. Each conversion is compared with its source.
@@ -125,16 +123,7 @@ pub fn convert(record: &mut Handover) -> Result<()> {
     let settings = Installation::read()?.settings;
     clear_store(&service)?;
     let scratch = Scratch::create(&settings)?;
-    let convert = |from: PathBuf, config: &Config| match migrate::migrate(
-        &migrate::Options { from, ..Default::default() },
-        config,
-        &|_, _, _| {},
-    )?
-    .outcome
-    {
-        Outcome::Migrated { revision, keys, .. } => Ok((revision, keys)),
-        _ => Err(failure("another command has filled the store meanwhile")),
-    };
+    let convert = |from: PathBuf, config: &Config| enter::convert(&from, History::Keep, config, &|_, _, _| {});
     let member = Config { data_dir: scratch.0.join("converted"), wal_dir: None, ..service.restore_config() };
     let (revision, keys) = convert(settings.server_dir().join("db/etcd"), &member)?;
     if convert(scratch.save(&member)?, &service.restore_config())? != (revision, keys) {
@@ -212,6 +201,6 @@ pub fn finish() -> Result<()> {
     if staged_folder().exists() {
         etcd_duties::assume(&k3s.settings)?;
     }
-    back_up()?;
+    enter::back_up()?;
     Handover::remove()
 }

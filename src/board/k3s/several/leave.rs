@@ -14,13 +14,12 @@ use crate::board::k3s::model::datastore::Datastore;
 use crate::board::k3s::model::handover::{self, Handover, LogEnd, Stage};
 use crate::board::k3s::model::installation::{Installation, Role};
 use crate::board::k3s::single::facts::Node;
-use crate::board::k3s::single::release::discard_conversion;
 use crate::board::k3s::single::rollback::rename;
 use crate::board::machine::folder::{self, INSTALLED};
 use crate::board::machine::paths::CLUSTER_DROP_IN;
 use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::service::{Service, k3s};
-use crate::board::machine::store::{Aside, move_files_aside, open_stopped};
+use crate::board::machine::store::{Aside, discard_staging, move_files_aside, open_stopped};
 use crate::board::remote::membership::resolve;
 use crate::config::Config;
 use crate::data_dir::DataDir;
@@ -210,7 +209,7 @@ pub fn clean() -> Result<()> {
     drop(Scratch::of(&settings));
     folder::remove(&join_file(&settings))?;
     service.move_store_aside(Aside::Old)?;
-    discard_conversion(&service.config)?;
+    discard_staging(&service.config)?;
     folder::remove(Path::new(CLUSTER_DROP_IN))?;
     Tuning::default().write(&service)?;
     // The folder may never have been installed.

@@ -9,7 +9,7 @@ use super::inherit::Wishes;
 use super::plan::{self, Choice, Own, Switch};
 use super::proposal::{self, Proposal};
 use super::{SwitchArgs, etcd_duties, release, rollback, sqlite};
-use crate::backup::{Destination, Identities, new_cluster};
+use crate::backup::{Destination, Identities, Progress, new_cluster};
 use crate::board::backup::{back_up_now, installed_destination, move_backups_aside};
 use crate::board::disk::relocate_without_store;
 use crate::board::k3s::model::datastore::{self, Datastore};
@@ -25,6 +25,7 @@ use crate::board::machine::service::{Service, k3s};
 use crate::board::machine::store::{self, Aside, Store, Summary};
 use crate::board::operation::Operation;
 use crate::board::restore::keep_aside;
+use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::migrate::{self, EtcdMember, History, Options, Outcome};
 use crate::terminal::progress::with_steps;
@@ -175,14 +176,19 @@ fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -
     };
     journal.copy = Some(cluster_id);
     journal.save()?;
-    let options = Options { from: from.clone(), ..Options::default() };
-    let report = with_steps(|progress| migrate::migrate_with(&options, &Identities::default(), history, &config, progress))?;
-    let Outcome::Migrated { revision, keys, .. } = report.outcome else {
-        return Err(failure("another command has filled the store meanwhile"));
-    };
+    let (revision, keys) = with_steps(|progress| convert(from, history, &config, progress))?;
     println_lossy!("Converted {keys} keys at revision {revision}, and compared them with the original.");
     journal.source = Some(Source { revision, etcd_member });
     journal.save()
+}
+
+/// Converts the datastore or snapshot `from` into the store of `config`, and compares both. Returns the revision and the key count.
+pub fn convert(from: &Path, history: History, config: &Config, progress: Progress<'_>) -> Result<(i64, usize)> {
+    let options = Options { from: from.to_owned(), ..Options::default() };
+    match migrate::migrate_with(&options, &Identities::default(), history, config, progress)?.outcome {
+        Outcome::Migrated { revision, keys, .. } => Ok((revision, keys)),
+        _ => Err(failure("another command has filled the store meanwhile")),
+    }
 }
 
 /// Makes the stopped k3s select Bramble.

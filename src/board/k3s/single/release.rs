@@ -1,10 +1,8 @@
 //! The steps that `leave` and the rollback of `switch` share: gives k3s its own datastore, and retires Bramble's copy.
 
-use std::fs;
-
 use super::facts::Node;
 use super::sqlite;
-use crate::backup::{Backup, MemberState, Staging, scratch_dir};
+use crate::backup::{Backup, MemberState, scratch_dir};
 use crate::board::k3s::model::datastore::{self, Datastore, SQLITE_ENDPOINT};
 use crate::board::k3s::model::drop_in;
 use crate::board::k3s::model::facts::StoreKind;
@@ -12,9 +10,7 @@ use crate::board::k3s::model::journal::Journal;
 use crate::board::k3s::model::token::Fit;
 use crate::board::machine::service::k3s;
 use crate::board::machine::service::tuning::Tuning;
-use crate::board::machine::store::{Aside, Store};
-use crate::config::Config;
-use crate::error::Fault;
+use crate::board::machine::store::{Aside, Store, discard_staging};
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Result, failure};
 
@@ -114,20 +110,10 @@ pub fn finish(node: &Node, journal: Journal) -> Result<()> {
         Tuning::default().write(service)?;
     }
     if journal.copy.is_some() {
-        discard_conversion(config)?;
+        discard_staging(config)?;
     }
     if keeps_service {
         service.start_in_background()?;
     }
     journal.remove()
-}
-
-/// Removes the files of an interrupted conversion. The server would refuse to start on their empty directory too.
-pub fn discard_conversion(config: &Config) -> Result<()> {
-    let staging = config.dirs().staging();
-    if staging.exists() && !config.dirs().member.exists() {
-        drop(Staging::create(&config.data_dir, config.wal_dir.as_deref())?);
-        fs::remove_dir(&staging).map_err(|error| Fault::io("remove", &staging, &error))?;
-    }
-    Ok(())
 }

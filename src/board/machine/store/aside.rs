@@ -12,9 +12,12 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::backup::Staging;
+use crate::config::Config;
 use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 use crate::pending_file::{parent, sync_dir};
+use crate::terminal::Result;
 
 /// The extension of the directory that collects several files before it gets its number.
 const PARTIAL: &str = "old-partial";
@@ -54,6 +57,16 @@ pub fn block_empty_start(data_dir: &Path) -> Result<(), Fault> {
     DirBuilder::new().recursive(true).mode(0o700).create(&staging).map_err(|error| Fault::io("create", &staging, &error))?;
     sync_dir(&dir)?;
     sync_dir(parent(&dir))
+}
+
+/// Removes the files of an interrupted conversion or restore. The server would refuse to start on their empty directory too.
+pub fn discard_staging(config: &Config) -> Result<()> {
+    let staging = config.dirs().staging();
+    if staging.exists() && !config.dirs().member.exists() {
+        drop(Staging::create(&config.data_dir, config.wal_dir.as_deref())?);
+        fs::remove_dir(&staging).map_err(|error| Fault::io("remove", &staging, &error))?;
+    }
+    Ok(())
 }
 
 fn move_member(data_dir: &Path, label: &str) -> Result<PathBuf, Fault> {

@@ -16,7 +16,7 @@ use crate::server::{Bootstrap, Skip};
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Result, failure};
 
-pub use aside::{Aside, block_empty_start, first_unused, move_aside, move_files_aside};
+pub use aside::{Aside, block_empty_start, discard_staging, first_unused, move_aside, move_files_aside};
 pub use copy::copy_tree;
 
 /// How often a running member is copied before its corruption is believed.
