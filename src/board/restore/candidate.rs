@@ -24,6 +24,7 @@ use crate::terminal::{CommandError, Plan, Question, Result, failure};
 const EXAMPLE_AGE: &str = "10m";
 
 /// A restore that has been checked, but not started.
+#[derive(Default)]
 pub struct Candidate {
     /// `None` for the salvage of the present store, which is taken once the service has stopped.
     pub backup: Option<Checked>,
@@ -156,7 +157,7 @@ impl Candidate {
         checked.backup.attachments = Attachments::load(&DataDir::find(dir).carried_files()).unwrap_or_default();
         let db = DataDir::find(dir).db;
         let state = DatedRevision::of_checkpoint(contents.revision, &db, checked.lease_renewal);
-        Ok(Candidate { backup: Some(checked), rolls_forward: false, state, file: None, listed: Vec::new(), lines })
+        Ok(Candidate { backup: Some(checked), state, lines, ..Candidate::default() })
     }
 
     fn present_store(present: &Present, service: &Service) -> Result<Option<Candidate>> {
@@ -173,14 +174,7 @@ impl Candidate {
         let origin = if rolls_forward { "the last backup and the present store's WAL" } else { "a salvage of the present store" };
         let mut lines = vec![format!("Restoring: {origin}, {}", describe(contents))];
         lines.extend(losses.iter().map(|loss| format!("Lost: {loss}")));
-        Ok(Some(Candidate {
-            backup: None,
-            rolls_forward,
-            state: DatedRevision::new(contents.revision, &[]),
-            file: None,
-            listed: Vec::new(),
-            lines,
-        }))
+        Ok(Some(Candidate { rolls_forward, state: DatedRevision::new(contents.revision, &[]), lines, ..Candidate::default() }))
     }
 
     fn of_backup(checked: Checked, location: &str, at: Option<At>) -> Candidate {
@@ -193,7 +187,7 @@ impl Candidate {
         lines.extend(at.and_then(|at| at.describe_miss(time)));
         lines.extend(checked.backup.warnings.iter().map(|warning| format!("Warning: {warning}")));
         let state = DatedRevision::new(checked.contents.revision, &[unix_time(time), checked.lease_renewal]);
-        Candidate { backup: Some(checked), rolls_forward: false, state, file: None, listed: Vec::new(), lines }
+        Candidate { backup: Some(checked), state, lines, ..Candidate::default() }
     }
 }
 

@@ -26,7 +26,7 @@ impl Traces {
             used.push(journal.last);
         }
         used.extend(DatedRevision::of_last_restore(data_dir));
-        used.extend(service.highest_peer_revision().map(|revision| DatedRevision::new(revision, &[])));
+        used.extend(service.probe_others().iter().map(|peer| DatedRevision::new(peer.revision, &[])));
         used.retain(DatedRevision::is_plausible);
         Traces { used, reserved: if is_reserved { journal.last.revision } else { 0 } }
     }

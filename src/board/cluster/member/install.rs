@@ -312,11 +312,7 @@ impl Installer<'_> {
         if is_held() {
             return Ok(());
         }
-        let missing: Vec<&str> =
-            report::voters(&quorum.members, &self.record.roster, &self.facts.folder.board, &self.service.tls)
-                .iter()
-                .map(|board| board.name.as_str())
-                .collect();
+        let missing = report::voters(&quorum.members, &self.record.roster, &self.facts.folder.board, &self.service.tls);
         match missing[..] {
             [] => println_lossy!("Next: sudo bramble status"),
             _ => println_lossy!("Boards that have yet to join: {}.", missing.join(", ")),

@@ -74,7 +74,7 @@ pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
     let identity = service.start_and_ask(&|| membership::local_identity(&service.tls))?;
     quorum.complete(board, identity.member_id)?;
     match super::report::voters(&quorum.members, roster, board, &service.tls).first() {
-        Some(next) => println_lossy!("Next, on {}: sudo bramble cluster rejoin {source}", next.name),
+        Some(next) => println_lossy!("Next, on {next}: sudo bramble cluster rejoin {source}"),
         None => println_lossy!("Next: sudo bramble status"),
     }
     Ok(())

@@ -7,8 +7,8 @@ use crate::config::Tls;
 use crate::pb::etcdserverpb::Member;
 use crate::terminal::Plan;
 
-/// Reports that `this` board is a voter. Returns the boards that are none.
-pub fn voters<'r>(members: &[Member], roster: &'r Roster, this: &Board, tls: &Tls) -> Vec<&'r Board> {
+/// Reports that `this` board is a voter. Returns the names of the boards that are none.
+pub fn voters<'r>(members: &[Member], roster: &'r Roster, this: &Board, tls: &Tls) -> Vec<&'r str> {
     let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
     let targets: Vec<Target> =
         voters.iter().filter(|voter| voter.name != this.name).map(|voter| Target::of_member(voter, roster)).collect();
@@ -20,7 +20,8 @@ pub fn voters<'r>(members: &[Member], roster: &'r Roster, this: &Board, tls: &Tl
         format!("{down} cannot be reached, and {tolerance} more may fail")
     };
     println_lossy!("{} is a voting member. Voters: {}, of which {state}.", this.name, voters.len());
-    roster.boards.iter().filter(|board| board.name != this.name && voters.iter().all(|voter| voter.name != board.name)).collect()
+    let others = roster.boards.iter().map(|board| board.name.as_str()).filter(|name| *name != this.name);
+    others.filter(|name| voters.iter().all(|voter| voter.name != *name)).collect()
 }
 
 /// Says what `install` is going to do on the board `name`, and explains its question.

@@ -48,19 +48,18 @@ impl Assessment {
         }
         let Some(facts) = self.facts.as_ref().filter(|facts| State::of(facts) == State::Switched) else { return lines };
         let config = &self.service.config;
-        let access = if facts.is_open { "open, without a certificate" } else { "TLS" };
+        let access = match (facts.is_open, self.service.has_loopback_tls()) {
+            (true, _) => "open, without a certificate",
+            (false, true) => "root only, by mutual TLS",
+            (false, false) => "TLS",
+        };
         let is_relaxed = config.relaxed.is_some() && config.initial_cluster.len() <= 1;
+        let stops_elections = facts.stops_elections || facts.owner_stops_elections;
         lines.extend([
             ("store", config.data_dir.display().to_string()),
-            (
-                "access",
-                if self.service.has_loopback_tls() && !facts.is_open { "root only, by mutual TLS" } else { access }.into(),
-            ),
+            ("access", access.into()),
             ("syncs", if is_relaxed { "every write, except to the relaxed keys" } else { "every write" }.into()),
-            (
-                "elections",
-                if facts.stops_elections || facts.owner_stops_elections { "off, except k3s's own" } else { "on" }.into(),
-            ),
+            ("elections", if stops_elections { "off, except k3s's own" } else { "on" }.into()),
             ("requests", format!("up to {}", crate::go::format_bytes(config.max_request_bytes as u64))),
         ]);
         lines

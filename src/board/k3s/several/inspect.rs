@@ -87,7 +87,7 @@ fn has_keys_after(revision: i64) -> bool {
 
 /// Like [`report`], for boards as the command line names them.
 pub fn named(boards: &[String], this: usize) -> Result<Report> {
-    let boards: Vec<Board> = boards.iter().map(|text| Board::parse(text)).collect::<Result<_, _>>().map_err(failure)?;
+    let boards: Vec<Board> = boards.iter().map(|text| Board::parse(text).map_err(failure)).collect::<Result<_>>()?;
     report(&boards, boards.get(this).ok_or_else(|| failure("the request names no board"))?)
 }
 

@@ -256,11 +256,6 @@ impl Service {
         ))
     }
 
-    /// The highest revision among the running members of the other boards.
-    pub fn highest_peer_revision(&self) -> Option<i64> {
-        self.probe_others().iter().map(|other| other.revision).max()
-    }
-
     /// Tells the operator how the other boards, if there are any, join this one's new cluster.
     pub fn print_rejoin_step(&self) {
         let names: Vec<String> = self.other_boards().into_iter().map(|board| board.name).collect();
