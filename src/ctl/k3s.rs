@@ -11,7 +11,7 @@ use super::native::Run;
 use super::output::Format;
 use super::session::invocation;
 use crate::board::cluster::coordinator::workspace::Options;
-use crate::board::k3s::model::report::{self, Assessment};
+use crate::board::k3s::model::{Assessment, report};
 use crate::board::k3s::several::{agent, coordinator};
 use crate::board::k3s::single::{Choice, Direction, SwitchArgs, Wishes};
 use crate::board::operation::Invocation;

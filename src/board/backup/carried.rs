@@ -11,10 +11,8 @@ use std::time::{Duration, Instant};
 
 use crate::backup::{Attachment, Attachments, Requests};
 use crate::board::k3s::model::datastore::place_tombstone;
-use crate::board::k3s::model::facts::K3sFacts;
-use crate::board::k3s::model::installation::{Installation, TOKEN as K3S_TOKEN};
-use crate::board::k3s::model::record::{self, K3sRecord};
-use crate::board::k3s::model::report::{self, Assessment};
+use crate::board::k3s::model::installation::TOKEN as K3S_TOKEN;
+use crate::board::k3s::model::{Assessment, Installation, K3sFacts, K3sRecord, record, report};
 use crate::board::machine::service::{Service, Unit, k3s};
 use crate::board::operation::pending;
 use crate::data_dir::DataDir;

@@ -4,10 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::pending::{self, Pending};
-use crate::board::k3s::model::datastore::Datastore;
-use crate::board::k3s::model::facts::{K3sFacts, StoreKind};
-use crate::board::k3s::model::report::Assessment;
 use crate::board::k3s::model::state::SWITCH;
+use crate::board::k3s::model::{Assessment, Datastore, K3sFacts, StoreKind};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DISK_VARIABLES;
 use crate::board::machine::service::{Unit, UnitState};

@@ -4,10 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::admission::{Kind, Progress, Situation};
-use crate::board::k3s::model::handover::{Handover, IF_LOST, UNFINISHED};
-use crate::board::k3s::model::journal::Journal;
-use crate::board::k3s::model::report::Assessment;
+use crate::board::k3s::model::handover::{IF_LOST, UNFINISHED};
 use crate::board::k3s::model::state::can_resume;
+use crate::board::k3s::model::{Assessment, Handover, Journal};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{CLUSTER_DROP_IN, NOTE, RESTORE_COMMAND, RESTORE_UNFINISHED, SALVAGE, TRIAL_VARIABLES};
 use crate::board::machine::service::Service;

@@ -7,12 +7,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::board::k3s::model::datastore::Datastore;
-use crate::board::k3s::model::facts::{K3sFacts, StoreFacts, StoreKind};
-use crate::board::k3s::model::installation::{Activity, Role};
-use crate::board::k3s::model::journal::Direction;
-use crate::board::k3s::model::state::{self, LEAVE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH, State};
-use crate::board::k3s::model::token::{Fit, Token, Tokens};
+use crate::board::k3s::model::facts::StoreFacts;
+use crate::board::k3s::model::installation::Activity;
+use crate::board::k3s::model::state::{self, LEAVE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH};
+use crate::board::k3s::model::token::Token;
+use crate::board::k3s::model::{Datastore, Direction, Fit, K3sFacts, Role, State, StoreKind, Tokens};
 use crate::board::k3s::single::plan::{self, Choice, Leave, Switch};
 use crate::host::sim::SimRandom;
 

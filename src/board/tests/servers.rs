@@ -5,8 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::board::k3s::model::handover::{Handover, LogEnd, Stage};
-use crate::board::k3s::model::journal::Direction;
+use crate::board::k3s::model::{Direction, Handover, LogEnd, Stage};
 use crate::board::k3s::several::plan;
 use crate::board::k3s::several::protocol::{Report, Server, Step};
 use crate::host::sim::{self, SimRandom};

@@ -7,7 +7,7 @@ use super::facts::{Card, Directory, Machine, MemberView, Survey};
 use crate::board::cluster::pki::certificates::certified_key;
 use crate::board::cluster::pki::record::Record;
 use crate::board::cluster::pki::roster::{Board, parse_address};
-use crate::board::k3s::model::handover::Handover;
+use crate::board::k3s::model::Handover;
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, INSTALLED, MEMBER_CERT};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, HANDOVER_JOURNAL, TUNING_DROP_IN};
 use crate::board::machine::service::Unit;

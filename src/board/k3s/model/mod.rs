@@ -32,4 +32,15 @@ pub mod snapshots;
 pub mod state;
 pub mod token;
 
+pub use config::{Origin, Settings};
+pub use datastore::Datastore;
+pub use facts::{K3sFacts, StoreKind, carried_files};
 pub use follow::{follow, follow_loopback_tls};
+pub use handover::{Handover, LogEnd, Stage};
+pub use installation::{Installation, Role};
+pub use journal::{Direction, Journal};
+pub use record::K3sRecord;
+pub use report::Assessment;
+pub use snapshots::Snapshots;
+pub use state::State;
+pub use token::{Fit, Tokens};

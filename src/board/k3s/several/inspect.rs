@@ -7,14 +7,11 @@ use super::protocol::{Membership, Report, Server, argument};
 use crate::board::backup::installed_destination;
 use crate::board::cluster::member::install::check_is_this_board;
 use crate::board::cluster::pki::roster::Board;
-use crate::board::k3s::model::config::{ENDPOINT, Origin, Settings};
-use crate::board::k3s::model::datastore::Datastore;
+use crate::board::k3s::model::config::ENDPOINT;
 use crate::board::k3s::model::facts::{self, API_SERVERS};
-use crate::board::k3s::model::handover::{Handover, LogEnd, Stage};
-use crate::board::k3s::model::installation::{Installation, Role};
-use crate::board::k3s::model::journal::Direction;
-use crate::board::k3s::model::snapshots::Snapshots;
-use crate::board::k3s::model::token::Fit;
+use crate::board::k3s::model::{
+    Datastore, Direction, Fit, Handover, Installation, LogEnd, Origin, Role, Settings, Snapshots, Stage,
+};
 use crate::board::k3s::single::Wishes;
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::plan::{self, Own, Switch, board_of};

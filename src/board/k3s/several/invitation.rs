@@ -3,11 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::backup::Attachment;
-use crate::board::k3s::model::facts::K3sFacts;
-use crate::board::k3s::model::installation::{Installation, Role};
-use crate::board::k3s::model::record::K3sRecord;
-use crate::board::k3s::model::state::State;
-use crate::board::k3s::model::token::{Fit, Token};
+use crate::board::k3s::model::token::Token;
+use crate::board::k3s::model::{Fit, Installation, K3sFacts, K3sRecord, Role, State};
 use crate::board::machine::folder;
 use crate::board::machine::service::Service;
 use crate::terminal::{Result, failure};

@@ -9,10 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::enter::Scratch;
 use super::inspect::join_file;
-use crate::board::k3s::model::config::{Origin, Settings};
-use crate::board::k3s::model::datastore::Datastore;
-use crate::board::k3s::model::handover::{self, Handover, LogEnd, Stage};
-use crate::board::k3s::model::installation::{Installation, Role};
+use crate::board::k3s::model::{Datastore, Handover, Installation, LogEnd, Origin, Role, Settings, Stage, handover};
 use crate::board::k3s::single::facts::Node;
 use crate::board::k3s::single::rollback::rename;
 use crate::board::machine::folder::{self, INSTALLED};

@@ -4,8 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::invitation::Invitation;
 use crate::board::cluster::pki::roster::Board;
-use crate::board::k3s::model::handover::{Handover, Stage};
-use crate::board::k3s::model::journal::Direction;
+use crate::board::k3s::model::{Direction, Handover, Stage};
 use crate::terminal::CommandError;
 
 /// The board's first line. Both ends must be of the same release.

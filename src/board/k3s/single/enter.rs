@@ -12,13 +12,12 @@ use super::{SwitchArgs, etcd_duties, release, rollback, sqlite};
 use crate::backup::{Destination, Identities, Progress, new_cluster};
 use crate::board::backup::{back_up_now, installed_destination, move_backups_aside};
 use crate::board::disk::relocate_without_store;
-use crate::board::k3s::model::datastore::{self, Datastore};
-use crate::board::k3s::model::facts::{self, StoreKind, carried_files};
-use crate::board::k3s::model::installation::{EXTRACTED_DIRS, Installation};
-use crate::board::k3s::model::journal::{Direction, Journal, Source};
-use crate::board::k3s::model::record::K3sRecord;
-use crate::board::k3s::model::snapshots::Snapshots;
-use crate::board::k3s::model::{elections, report};
+use crate::board::k3s::model::installation::EXTRACTED_DIRS;
+use crate::board::k3s::model::journal::Source;
+use crate::board::k3s::model::{
+    Datastore, Direction, Installation, Journal, K3sRecord, Snapshots, StoreKind, carried_files, datastore, elections, facts,
+    report,
+};
 use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::{Service, k3s};

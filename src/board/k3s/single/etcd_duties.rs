@@ -3,8 +3,8 @@
 use std::process::{Command, Stdio};
 
 use crate::board::backup::Resumption;
-use crate::board::k3s::model::config::Settings;
-use crate::board::k3s::model::snapshots::{RETENTION, Snapshots};
+use crate::board::k3s::model::snapshots::RETENTION;
+use crate::board::k3s::model::{Settings, Snapshots};
 use crate::board::machine::service::{Restart, Service};
 use crate::terminal::Result;
 

@@ -3,11 +3,9 @@
 use std::path::Path;
 
 use super::plan::refused;
-use crate::board::k3s::model::datastore::Datastore;
 use crate::board::k3s::model::drop_in::Texts;
-use crate::board::k3s::model::facts::{K3sFacts, StoreFacts};
-use crate::board::k3s::model::installation::Installation;
-use crate::board::k3s::model::journal::Journal;
+use crate::board::k3s::model::facts::StoreFacts;
+use crate::board::k3s::model::{Datastore, Installation, Journal, K3sFacts};
 use crate::board::machine::service::Service;
 use crate::board::machine::store::{Store, Summary};
 use crate::board::remote::probe;

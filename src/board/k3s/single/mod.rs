@@ -30,7 +30,7 @@ pub mod sqlite;
 
 use std::time::Duration;
 
-use super::model::handover::Handover;
+use super::model::Handover;
 use crate::board::operation::{self, Invocation, Kind};
 use crate::terminal::Result;
 use facts::Node;

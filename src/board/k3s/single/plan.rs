@@ -2,12 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::board::k3s::model::datastore::Datastore;
-use crate::board::k3s::model::facts::{K3sFacts, StoreKind};
-use crate::board::k3s::model::installation::Role;
-use crate::board::k3s::model::journal::Direction;
-use crate::board::k3s::model::state::{self, CONTINUE, FRESH, RESTORE, SWITCH, State};
-use crate::board::k3s::model::token::Fit;
+use crate::board::k3s::model::state::{self, CONTINUE, FRESH, RESTORE, SWITCH};
+use crate::board::k3s::model::{Datastore, Direction, Fit, K3sFacts, Role, State, StoreKind};
 use crate::escape::shell_argument;
 use crate::go::format_bytes;
 use crate::migrate::History;

@@ -3,11 +3,8 @@
 use super::facts::Node;
 use super::sqlite;
 use crate::backup::{Backup, MemberState, scratch_dir};
-use crate::board::k3s::model::datastore::{self, Datastore, SQLITE_ENDPOINT};
-use crate::board::k3s::model::drop_in;
-use crate::board::k3s::model::facts::StoreKind;
-use crate::board::k3s::model::journal::Journal;
-use crate::board::k3s::model::token::Fit;
+use crate::board::k3s::model::datastore::{self, SQLITE_ENDPOINT};
+use crate::board::k3s::model::{Datastore, Fit, Journal, StoreKind, drop_in};
 use crate::board::machine::service::k3s;
 use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::store::{Aside, Store, discard_staging};

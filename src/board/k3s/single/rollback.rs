@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::facts::Node;
 use super::release;
-use crate::board::k3s::model::facts::StoreKind;
-use crate::board::k3s::model::journal::{Journal, Source};
+use crate::board::k3s::model::journal::Source;
+use crate::board::k3s::model::{Journal, StoreKind};
 use crate::board::machine::folder;
 use crate::board::machine::service::k3s;
 use crate::board::machine::service::tuning::Tuning;
