@@ -4,12 +4,15 @@ use serde::Serialize;
 
 use super::Exit;
 use super::flags::CommandLine;
-use super::format::{Listing, Printable};
-use super::output::{Format, Output, Table};
-use super::session::show;
+use super::format::Listing;
+use super::output::{Format, Output};
 use crate::backup::{BackupFile, Chain, Destination, Stop, format_time};
 use crate::escape;
 use crate::go::format_bytes;
+
+const COLUMNS: &[&str] = &["member", "history", "time", "revision", "size", "name", "log until", "log revision", "log size"];
+/// The number of columns that are shown if no backup has a log.
+const COLUMNS_WITHOUT_LOG: usize = 6;
 
 /// `snapshot list DIR|URL`
 pub fn list(line: &CommandLine) -> Result<(), Exit> {
@@ -30,12 +33,13 @@ pub fn list(line: &CommandLine) -> Result<(), Exit> {
     if backups.is_empty() {
         eprintln_lossy!("{} has no scheduled backups", escape::text(&destination.to_string()));
     }
-    show(&Backups { destination, backups }, format, &mut Output::new(false))
-}
-
-struct Backups {
-    destination: Destination,
-    backups: Vec<Chain>,
+    let mut out = Output::new(false);
+    match format {
+        Format::Simple | Format::Table => listing(&backups).show(format, &mut out)?,
+        Format::Json => out.line(json(&backups, &destination)),
+        Format::Fields | Format::Protobuf => return Err(format.unsupported()),
+    }
+    out.flush()
 }
 
 #[derive(Serialize)]
@@ -76,30 +80,27 @@ impl JsonLog {
     }
 }
 
-impl Backups {
-    fn listing(&self) -> Listing {
-        let mut columns = vec!["member", "history", "time", "revision", "size", "name"];
-        if self.backups.iter().any(|chain| chain.piece_count() > 0) {
-            columns.extend(["log until", "log revision", "log size"]);
-        }
-        let row = |chain: &Chain| {
-            let backup = &chain.full;
-            let log = JsonLog::of(chain);
-            let cells = [
-                backup.member.clone(),
-                backup.history().to_string(),
-                time(backup).unwrap_or_else(|| "unknown".into()),
-                backup.revision.to_string(),
-                format_bytes(backup.bytes),
-                backup.name.clone(),
-                log.time.unwrap_or_else(|| "unknown".into()),
-                log.revision.to_string(),
-                format_bytes(log.bytes),
-            ];
-            cells[..columns.len()].to_vec()
-        };
-        Listing(Table { rows: self.backups.iter().map(row).collect(), columns })
+fn listing(backups: &[Chain]) -> Listing {
+    let has_log = backups.iter().any(|chain| chain.piece_count() > 0);
+    let columns = if has_log { COLUMNS } else { &COLUMNS[..COLUMNS_WITHOUT_LOG] };
+    let mut listing = Listing::new(columns);
+    for chain in backups {
+        let backup = &chain.full;
+        let log = JsonLog::of(chain);
+        let cells = [
+            backup.member.clone(),
+            backup.history().to_string(),
+            time(backup).unwrap_or_else(|| "unknown".into()),
+            backup.revision.to_string(),
+            format_bytes(backup.bytes),
+            backup.name.clone(),
+            log.time.unwrap_or_else(|| "unknown".into()),
+            log.revision.to_string(),
+            format_bytes(log.bytes),
+        ];
+        listing.push(cells[..columns.len()].to_vec());
     }
+    listing
 }
 
 /// The time in RFC 3339, without a fraction.
@@ -107,36 +108,18 @@ fn time(backup: &BackupFile) -> Option<String> {
     backup.time.map(format_time)
 }
 
-impl Printable for Backups {
-    fn simple(&self, out: &mut Output) {
-        self.listing().simple(out);
-    }
-
-    fn fields(&self, _: &mut Output) -> bool {
-        false
-    }
-
-    fn json(&self, _: bool) -> String {
-        let rows = self.backups.iter().map(|chain @ Chain { full: backup, .. }| JsonRow {
-            member: &backup.member,
-            history: backup.history(),
-            sequence: backup.sequence,
-            time: time(backup),
-            revision: backup.revision,
-            bytes: backup.bytes,
-            encrypted: backup.is_encrypted,
-            name: &backup.name,
-            location: self.destination.locate(&backup.name),
-            log: (chain.piece_count() > 0).then(|| JsonLog::of(chain)),
-        });
-        escape::json(&crate::json::to_string(&rows.collect::<Vec<_>>()))
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
-    }
-
-    fn table(&self) -> Option<Table> {
-        self.listing().table()
-    }
+fn json(backups: &[Chain], destination: &Destination) -> String {
+    let rows = backups.iter().map(|chain @ Chain { full: backup, .. }| JsonRow {
+        member: &backup.member,
+        history: backup.history(),
+        sequence: backup.sequence,
+        time: time(backup),
+        revision: backup.revision,
+        bytes: backup.bytes,
+        encrypted: backup.is_encrypted,
+        name: &backup.name,
+        location: destination.locate(&backup.name),
+        log: (chain.piece_count() > 0).then(|| JsonLog::of(chain)),
+    });
+    escape::json(&crate::json::to_string(&rows.collect::<Vec<_>>()))
 }

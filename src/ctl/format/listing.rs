@@ -1,27 +1,15 @@
-//! Tabular output of the `registry` commands.
+//! Tabular output of the `registry` commands and of `snapshot list`.
 
 use serde::{Serialize, Serializer};
 
-use super::Printable;
 use crate::ctl::Exit;
-use crate::ctl::output::{Format, Output, Table, padding, table_lines};
+use crate::ctl::output::{Format, Output, padding, table_lines};
 use crate::ctl::spool::Spool;
 use crate::escape;
 use crate::go::quote;
 
 /// The columns that are numbers in JSON. Other cells stay strings even if they look numeric.
 const NUMERIC_COLUMNS: [&str; 4] = ["revision", "writes", "bytes", "objects"];
-
-/// A table whose `simple` format is aligned columns without borders.
-pub struct Listing(pub Table);
-
-impl Listing {
-    /// The table with its cells escaped, so that the widths of the columns include the escapes.
-    fn escaped(&self) -> Table {
-        let rows = self.0.rows.iter().map(|row| escaped(row));
-        Table { columns: self.0.columns.clone(), rows: rows.collect() }
-    }
-}
 
 /// One row as a JSON object, with its keys in column order.
 struct JsonRow<'a> {
@@ -45,37 +33,9 @@ impl Serialize for JsonRow<'_> {
     }
 }
 
-impl Printable for Listing {
-    fn simple(&self, out: &mut Output) {
-        let Table { columns, rows } = self.escaped();
-        let width = |at: usize| rows.iter().map(|row| row[at].chars().count()).fold(columns[at].len(), usize::max);
-        let widths: Vec<usize> = (0..columns.len()).map(width).collect();
-        print_aligned(&columns, &widths, rows.into_iter(), out);
-    }
-
-    fn fields(&self, out: &mut Output) -> bool {
-        for row in &self.0.rows {
-            print_fields(&self.0.columns, row, out);
-        }
-        true
-    }
-
-    fn json(&self, _: bool) -> String {
-        let rows: Vec<_> = self.0.rows.iter().map(|cells| JsonRow { columns: &self.0.columns, cells }).collect();
-        escape::json(&crate::json::to_string(&rows))
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
-    }
-
-    fn table(&self) -> Option<Table> {
-        Some(self.escaped())
-    }
-}
-
-/// Prints like a [`Listing`], but keeps its rows compressed, because it may have one for each key of a store.
-pub(crate) struct LongListing {
+/// A table whose `simple` format is aligned columns without borders. It keeps its rows compressed, because it may have one
+/// for each key of a store.
+pub(crate) struct Listing {
     columns: &'static [&'static str],
     /// The width of each column in characters, including escapes.
     widths: Vec<usize>,
@@ -88,9 +48,9 @@ struct Row {
     cells: Vec<String>,
 }
 
-impl LongListing {
-    pub(crate) fn new(columns: &'static [&'static str]) -> LongListing {
-        LongListing { columns, widths: columns.iter().map(|name| name.len()).collect(), rows: Spool::default() }
+impl Listing {
+    pub(crate) fn new(columns: &'static [&'static str]) -> Listing {
+        Listing { columns, widths: columns.iter().map(|name| name.len()).collect(), rows: Spool::default() }
     }
 
     /// Adds a row, with one cell per column.
@@ -103,7 +63,7 @@ impl LongListing {
 
     /// Prints one row at a time, and flushes the output.
     pub(crate) fn show(self, format: Format, out: &mut Output) -> Result<(), Exit> {
-        let LongListing { columns, widths, rows } = self;
+        let Listing { columns, widths, rows } = self;
         let rows = rows.into_records().map(|row| row.cells);
         match format {
             Format::Simple => print_aligned(columns, &widths, rows.map(|row| escaped(&row)), out),
@@ -114,7 +74,10 @@ impl LongListing {
             }
             Format::Fields => {
                 for row in rows {
-                    print_fields(columns, &row, out);
+                    for (name, cell) in columns.iter().zip(&row) {
+                        out.field(name, quote(cell));
+                    }
+                    out.line("");
                 }
             }
             Format::Json => {
@@ -141,11 +104,4 @@ fn print_aligned(columns: &[&str], widths: &[usize], rows: impl Iterator<Item = 
         let cells: Vec<String> = row.iter().zip(widths).map(|(cell, width)| format!("{cell}{}", padding(cell, *width))).collect();
         out.line(cells.join("  ").trim_end());
     }
-}
-
-fn print_fields(columns: &[&str], row: &[String], out: &mut Output) {
-    for (name, cell) in columns.iter().zip(row) {
-        out.field(name, quote(cell));
-    }
-    out.line("");
 }

@@ -14,8 +14,7 @@ use prost::Message;
 pub use auth::{Acknowledged, RoleDetails, UserDetails};
 pub use cluster::{HashReport, Health, HealthReport, LeaderTransfer, MembershipChange, StatusReport};
 pub use lease::{Revoked, TimeToLive};
-pub use listing::Listing;
-pub(super) use listing::LongListing;
+pub(super) use listing::Listing;
 
 use super::output::{Output, Table};
 use crate::pb::etcdserverpb::ResponseHeader;

@@ -12,7 +12,7 @@ use super::{Printer, View};
 use crate::backup::{self, Answer, At, Chain, OpenError, Selection, Timeline, format_time};
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
-use crate::ctl::format::LongListing;
+use crate::ctl::format::Listing;
 use crate::ctl::snapshot::{Named, print_warnings};
 use crate::host::system_time;
 use crate::terminal::progress::with_progress;
@@ -49,7 +49,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     if vanished.is_empty() {
         eprintln_lossy!("No object in the backups has vanished since {since}.");
     }
-    let mut listing = LongListing::new(&["gone by", "name", "restore at"]);
+    let mut listing = Listing::new(&["gone by", "name", "restore at"]);
     for (key, gone) in vanished {
         let name = selected(&view, &key).expect("only selected objects are tracked");
         listing.push(vec![gone.time.map_or("unknown".into(), format_time), name.to_string(), gone.intact_at.to_string()]);

@@ -12,7 +12,7 @@ use super::{Printer, View};
 use crate::backup::Selection;
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
-use crate::ctl::format::LongListing;
+use crate::ctl::format::Listing;
 use crate::ctl::output::{Format, Output};
 use crate::ctl::snapshot::Named;
 use crate::go::format_bytes;
@@ -52,7 +52,7 @@ fn open(point: Option<&Point>, view: &View, line: &CommandLine) -> Result<(Sourc
 }
 
 fn print_summary(changes: Changes<'_>, printer: &mut Printer) -> Result<(), Exit> {
-    let mut listing = LongListing::new(&["change", "name", "writes", "bytes"]);
+    let mut listing = Listing::new(&["change", "name", "writes", "bytes"]);
     for (name, change) in changes {
         listing.push(vec![change.kind().to_owned(), name.to_string(), change.writes.to_string(), change.bytes.to_string()]);
     }

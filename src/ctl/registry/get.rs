@@ -9,10 +9,10 @@ use super::export::{export, set};
 use super::lookup::{Found, Target};
 use super::names::Name;
 use super::{Printer, render};
-use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::output::{Format, Output};
 use crate::ctl::snapshot::print_warnings;
+use crate::ctl::{Exit, session};
 
 pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     let target = Target::parse(&args.object, "get")?;
@@ -36,7 +36,7 @@ pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     } else if contents.is_hidden {
         return Err(Exit::error("this output format would reveal the contents of a Secret: add --show-secrets"));
     } else {
-        printer.show(response)?;
+        session::show(response, printer.format, &mut printer.out)?;
     }
     printer.out.flush()
 }

@@ -16,11 +16,12 @@ use super::{Printer, View};
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::format::Listing;
-use crate::ctl::output::{Format, Table};
+use crate::ctl::output::Format;
 
 pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
     let target = Target::parse(&args.object, "history")?;
-    let mut timeline = Timeline { printer: Printer::new(line)?, events: VecDeque::new(), rows: Vec::new() };
+    let rows = Listing::new(&["revision", "change", "detail"]);
+    let mut timeline = Timeline { printer: Printer::new(line)?, events: VecDeque::new(), rows };
     let mut view = args.view();
     let mut source = view.open(line, Some(&target.resource))?;
     let found = target.find(&mut source, &view, 0)?;
@@ -60,7 +61,7 @@ struct Timeline {
     /// The revision and the summary of each Event that is not printed yet, in order.
     events: VecDeque<(i64, String)>,
     /// The output so far, in the formats that cannot be printed line by line.
-    rows: Vec<Vec<String>>,
+    rows: Listing,
 }
 
 impl Timeline {
@@ -102,7 +103,7 @@ impl Timeline {
         self.add_events_before(i64::MAX);
         match self.printer.format {
             Format::Simple => self.printer.out.flush(),
-            _ => self.printer.show(&Listing(Table { columns: vec!["revision", "change", "detail"], rows: self.rows })),
+            format => self.rows.show(format, &mut self.printer.out),
         }
     }
 }

@@ -40,9 +40,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::flags::CommandLine;
-use super::format::{Listing, LongListing, Printable};
+use super::format::Listing;
 use super::native::Run;
-use super::output::{Format, Output, Table};
+use super::output::{Format, Output};
 use super::{Exit, session};
 use crate::backup::{Identities, Selection};
 use crate::ctl::snapshot::{Named, read_identities};
@@ -161,10 +161,6 @@ impl Printer {
     fn new(line: &CommandLine) -> Result<Printer, Exit> {
         Ok(Printer { out: Output::new(line.is_on("hex")), format: Format::requested(line)? })
     }
-
-    fn show(&mut self, response: &dyn Printable) -> Result<(), Exit> {
-        session::show(response, self.format, &mut self.out)
-    }
 }
 
 /// For each name, a number of key-values and their size in bytes.
@@ -181,13 +177,11 @@ fn ls(args: &Ls, line: &CommandLine) -> Result<(), Exit> {
     let mut printer = Printer::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, args.resource.as_deref())?;
-    match args.resource {
-        None => printer.show(&Listing(resources(&view, &mut source)?)),
-        Some(_) => objects(&view, &mut source)?.show(printer.format, &mut printer.out),
-    }
+    let listing = if args.resource.is_some() { objects(&view, &mut source)? } else { resources(&view, &mut source)? };
+    listing.show(printer.format, &mut printer.out)
 }
 
-fn resources(view: &View, source: &mut Source) -> Result<Table, Exit> {
+fn resources(view: &View, source: &mut Source) -> Result<Listing, Exit> {
     let mut found = Totals::new();
     source.list(&Keys::under(&view.path), 0, &mut |write| {
         if let Some(name) = view.name(&write.kv.key) {
@@ -195,12 +189,15 @@ fn resources(view: &View, source: &mut Source) -> Result<Table, Exit> {
         }
         Ok(())
     })?;
-    let rows = found.into_iter().map(|(resource, (count, bytes))| vec![resource, count.to_string(), bytes.to_string()]).collect();
-    Ok(Table { columns: vec!["resource", "objects", "bytes"], rows })
+    let mut listing = Listing::new(&["resource", "objects", "bytes"]);
+    for (resource, (count, bytes)) in found {
+        listing.push(vec![resource, count.to_string(), bytes.to_string()]);
+    }
+    Ok(listing)
 }
 
-fn objects(view: &View, source: &mut Source) -> Result<LongListing, Exit> {
-    let mut listing = LongListing::new(&["namespace", "name", "kind", "revision", "writes", "bytes"]);
+fn objects(view: &View, source: &mut Source) -> Result<Listing, Exit> {
+    let mut listing = Listing::new(&["namespace", "name", "kind", "revision", "writes", "bytes"]);
     source.list(&Keys::under(&view.path), 0, &mut |write| {
         let kv = write.kv;
         if let Some(name) = view.name(&kv.key) {
@@ -235,10 +232,10 @@ fn top(args: &Top, line: &CommandLine) -> Result<(), Exit> {
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, (writes, bytes))| std::cmp::Reverse((*writes, *bytes)));
     counts.truncate(usize::try_from(args.limit).unwrap_or(usize::MAX));
-    let row = |(name, (writes, bytes)): (String, (u64, u64))| {
+    let mut listing = Listing::new(&["writes", "share", "bytes", "name"]);
+    for (name, (writes, bytes)) in counts {
         let share = format!("{}%", writes * 100 / all.max(1));
-        vec![writes.to_string(), share, bytes.to_string(), name]
-    };
-    printer
-        .show(&Listing(Table { columns: vec!["writes", "share", "bytes", "name"], rows: counts.into_iter().map(row).collect() }))
+        listing.push(vec![writes.to_string(), share, bytes.to_string(), name]);
+    }
+    listing.show(printer.format, &mut printer.out)
 }
