@@ -113,15 +113,6 @@ pub struct Table {
     pub rows: Vec<Vec<String>>,
 }
 
-impl Table {
-    /// Writes each row as a comma-separated line, without the column names.
-    pub fn simple(&self, out: &mut Output) {
-        for row in &self.rows {
-            out.line(row.join(", "));
-        }
-    }
-}
-
 impl Display for Table {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let width =

@@ -51,10 +51,6 @@ impl Printable for AuthStatusResponse {
         out.line(format_args!("Authentication Status: {}\nAuthRevision: {}", self.enabled, self.auth_revision));
     }
 
-    fn fields(&self, _: &mut Output) -> bool {
-        false
-    }
-
     fn json(&self, _: bool) -> String {
         json::auth_status(self)
     }
@@ -73,10 +69,6 @@ impl Printable for UserDetails<'_> {
         out.line(self.1.roles.iter().fold("Roles:".to_owned(), |line, role| line + " " + role));
     }
 
-    fn fields(&self, _: &mut Output) -> bool {
-        false
-    }
-
     fn json(&self, _: bool) -> String {
         json::names(&self.1.header, &[], &self.1.roles)
     }
@@ -91,10 +83,6 @@ impl Printable for AuthUserListResponse {
         for user in &self.users {
             out.line(user);
         }
-    }
-
-    fn fields(&self, _: &mut Output) -> bool {
-        false
     }
 
     fn json(&self, _: bool) -> String {

@@ -10,10 +10,6 @@ use crate::pb::etcdserverpb::{
 };
 
 impl Printable for MemberListResponse {
-    fn simple(&self, out: &mut Output) {
-        self.rows().simple(out);
-    }
-
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
         for member in &self.members {
@@ -40,12 +36,6 @@ impl Printable for MemberListResponse {
     }
 
     fn table(&self) -> Option<Table> {
-        Some(self.rows())
-    }
-}
-
-impl MemberListResponse {
-    fn rows(&self) -> Table {
         let row = |member: &Member| {
             vec![
                 format!("{:x}", member.id),
@@ -57,7 +47,7 @@ impl MemberListResponse {
             ]
         };
         let columns = vec!["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
-        Table { columns, rows: self.members.iter().map(row).collect() }
+        Some(Table { columns, rows: self.members.iter().map(row).collect() })
     }
 }
 
@@ -81,10 +71,6 @@ impl Printable for MembershipChange {
     fn simple(&self, out: &mut Output) {
         let cluster = self.header.unwrap_or_default().cluster_id;
         out.line(format_args!("Member {:>16x} {} cluster {cluster:>16x}", self.id, self.action));
-    }
-
-    fn fields(&self, _: &mut Output) -> bool {
-        false
     }
 
     fn json(&self, hex: bool) -> String {
@@ -170,10 +156,6 @@ impl Printable for HealthReport {
         json::list(&self.0)
     }
 
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
-    }
-
     fn table(&self) -> Option<Table> {
         let row = |health: &Health| {
             vec![health.endpoint.clone(), health.is_healthy.to_string(), health.took.clone(), health.error.clone()]
@@ -190,8 +172,34 @@ fn size(bytes: i64) -> String {
     format_bytes(bytes.cast_unsigned())
 }
 
-impl StatusReport {
-    fn rows(&self) -> Table {
+impl Printable for StatusReport {
+    fn fields(&self, out: &mut Output) -> bool {
+        for (endpoint, status) in &self.0 {
+            let downgrade = status.downgrade_info.clone().unwrap_or_default();
+            header_lines(&status.header, out);
+            out.field("Version", quote(&status.version));
+            out.field("StorageVersion", quote(&status.storage_version));
+            out.field("DBSize", status.db_size);
+            out.field("DBSizeInUse", status.db_size_in_use);
+            out.field("DBSizeQuota", status.db_size_quota);
+            out.field("Leader", status.leader);
+            out.field("IsLearner", status.is_learner);
+            out.field("RaftIndex", status.raft_index);
+            out.field("RaftAppliedIndex", status.raft_applied_index);
+            out.field("Errors", format_args!("[{}]", status.errors.join(" ")));
+            out.field("Endpoint", quote(endpoint));
+            out.field("DowngradeTargetVersion", quote(&downgrade.target_version));
+            out.field("DowngradeEnabled", downgrade.enabled);
+            out.line("");
+        }
+        true
+    }
+
+    fn json(&self, _: bool) -> String {
+        json::statuses(&self.0)
+    }
+
+    fn table(&self) -> Option<Table> {
         let row = |(endpoint, status): &(String, StatusResponse)| {
             let member = status.header.unwrap_or_default().member_id;
             let downgrade = status.downgrade_info.clone().unwrap_or_default();
@@ -233,67 +241,14 @@ impl StatusReport {
             "downgrade target version",
             "downgrade enabled",
         ];
-        Table { columns, rows: self.0.iter().map(row).collect() }
-    }
-}
-
-impl Printable for StatusReport {
-    fn simple(&self, out: &mut Output) {
-        self.rows().simple(out);
-    }
-
-    fn fields(&self, out: &mut Output) -> bool {
-        for (endpoint, status) in &self.0 {
-            let downgrade = status.downgrade_info.clone().unwrap_or_default();
-            header_lines(&status.header, out);
-            out.field("Version", quote(&status.version));
-            out.field("StorageVersion", quote(&status.storage_version));
-            out.field("DBSize", status.db_size);
-            out.field("DBSizeInUse", status.db_size_in_use);
-            out.field("DBSizeQuota", status.db_size_quota);
-            out.field("Leader", status.leader);
-            out.field("IsLearner", status.is_learner);
-            out.field("RaftIndex", status.raft_index);
-            out.field("RaftAppliedIndex", status.raft_applied_index);
-            out.field("Errors", format_args!("[{}]", status.errors.join(" ")));
-            out.field("Endpoint", quote(endpoint));
-            out.field("DowngradeTargetVersion", quote(&downgrade.target_version));
-            out.field("DowngradeEnabled", downgrade.enabled);
-            out.line("");
-        }
-        true
-    }
-
-    fn json(&self, _: bool) -> String {
-        json::statuses(&self.0)
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
-    }
-
-    fn table(&self) -> Option<Table> {
-        Some(self.rows())
+        Some(Table { columns, rows: self.0.iter().map(row).collect() })
     }
 }
 
 /// The output of `endpoint hashkv`: each endpoint with its response.
 pub struct HashReport(pub Vec<(String, HashKvResponse)>);
 
-impl HashReport {
-    fn rows(&self) -> Table {
-        let row = |(endpoint, response): &(String, HashKvResponse)| {
-            vec![endpoint.clone(), response.hash.to_string(), response.hash_revision.to_string()]
-        };
-        Table { columns: vec!["endpoint", "hash", "hash_revision"], rows: self.0.iter().map(row).collect() }
-    }
-}
-
 impl Printable for HashReport {
-    fn simple(&self, out: &mut Output) {
-        self.rows().simple(out);
-    }
-
     fn fields(&self, out: &mut Output) -> bool {
         for (endpoint, response) in &self.0 {
             header_lines(&response.header, out);
@@ -309,12 +264,11 @@ impl Printable for HashReport {
         json::hashes(&self.0)
     }
 
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
-    }
-
     fn table(&self) -> Option<Table> {
-        Some(self.rows())
+        let row = |(endpoint, response): &(String, HashKvResponse)| {
+            vec![endpoint.clone(), response.hash.to_string(), response.hash_revision.to_string()]
+        };
+        Some(Table { columns: vec!["endpoint", "hash", "hash_revision"], rows: self.0.iter().map(row).collect() })
     }
 }
 
@@ -324,10 +278,6 @@ pub struct LeaderTransfer(pub u64, pub u64, pub MoveLeaderResponse);
 impl Printable for LeaderTransfer {
     fn simple(&self, out: &mut Output) {
         out.line(format_args!("Leadership transferred from {:x} to {:x}", self.0, self.1));
-    }
-
-    fn fields(&self, _: &mut Output) -> bool {
-        false
     }
 
     fn json(&self, _: bool) -> String {

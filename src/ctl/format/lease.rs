@@ -44,10 +44,6 @@ impl Printable for Revoked {
     fn json(&self, _: bool) -> String {
         json::header_only(&self.1.header)
     }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
-    }
 }
 
 impl Printable for LeaseKeepAliveResponse {

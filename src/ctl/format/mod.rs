@@ -21,17 +21,25 @@ use crate::pb::etcdserverpb::ResponseHeader;
 
 /// A response that can be printed.
 pub trait Printable {
-    /// Writes the human-readable `simple` format.
-    fn simple(&self, out: &mut Output);
+    /// Writes the human-readable `simple` format. The default is the rows of the table, as comma-separated lines.
+    fn simple(&self, out: &mut Output) {
+        for row in self.table().expect("a response without a table implements `simple`").rows {
+            out.line(row.join(", "));
+        }
+    }
 
     /// Writes the `fields` format, one line per field. Returns false if it is unsupported.
-    fn fields(&self, out: &mut Output) -> bool;
+    fn fields(&self, _out: &mut Output) -> bool {
+        false
+    }
 
     /// Returns the `json` format. `hex` turns ids into hexadecimal strings where etcdctl does so.
     fn json(&self, hex: bool) -> String;
 
     /// Returns the `protobuf` format, or `None` if it is unsupported.
-    fn protobuf(&self) -> Option<Vec<u8>>;
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        None
+    }
 
     /// Returns the `table` format, or `None` if it is unsupported.
     fn table(&self) -> Option<Table> {

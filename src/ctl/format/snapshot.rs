@@ -7,12 +7,6 @@ use crate::go::format_bytes;
 use crate::mvcc::HashKv;
 
 impl Printable for SnapshotStatus {
-    fn simple(&self, out: &mut Output) {
-        if let Some(table) = &self.table() {
-            table.simple(out);
-        }
-    }
-
     fn fields(&self, out: &mut Output) -> bool {
         out.field("Hash", self.hash);
         out.field("Revision", self.revision);
@@ -26,10 +20,6 @@ impl Printable for SnapshotStatus {
         json::snapshot_status(self)
     }
 
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
-    }
-
     fn table(&self) -> Option<Table> {
         let SnapshotStatus { hash, revision, keys, size, version } = self;
         let row = vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), format_bytes(*size), version.clone()];
@@ -38,12 +28,6 @@ impl Printable for SnapshotStatus {
 }
 
 impl Printable for HashKv {
-    fn simple(&self, out: &mut Output) {
-        if let Some(table) = &self.table() {
-            table.simple(out);
-        }
-    }
-
     fn fields(&self, out: &mut Output) -> bool {
         out.field("Hash", self.hash);
         out.field("Hash revision", self.revision);
@@ -54,10 +38,6 @@ impl Printable for HashKv {
     fn json(&self, _: bool) -> String {
         let HashKv { hash, revision, compact_revision, .. } = self;
         format!(r#"{{"hash":{hash},"hashRevision":{revision},"compactRevision":{compact_revision}}}"#)
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
     }
 
     fn table(&self) -> Option<Table> {
