@@ -87,15 +87,7 @@ pub fn remove(line: &CommandLine) -> Result<(), Exit> {
     let id = id_argument(line)?;
     let mut session = Session::open(line)?;
     let response = session.call(&MemberRemoveRequest { id })?;
-    let message = response.encode_to_vec();
-    session.show(&MembershipChange {
-        action: "removed from",
-        id,
-        header: response.header,
-        added: None,
-        members: response.members,
-        message,
-    })
+    session.show(&MembershipChange::new("removed from", id, response.header, response.members))
 }
 
 /// `member update ID --peer-urls=URLS`
@@ -104,15 +96,7 @@ pub fn update(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
     validate_urls(&request.peer_ur_ls)?;
     let response = session.call(&request)?;
-    let message = response.encode_to_vec();
-    session.show(&MembershipChange {
-        action: "updated in",
-        id: request.id,
-        header: response.header,
-        added: None,
-        members: response.members,
-        message,
-    })
+    session.show(&MembershipChange::new("updated in", request.id, response.header, response.members))
 }
 
 /// `member promote ID`
@@ -120,15 +104,7 @@ pub fn promote(line: &CommandLine) -> Result<(), Exit> {
     let id = id_argument(line)?;
     let mut session = Session::open(line)?;
     let response = session.call(&MemberPromoteRequest { id })?;
-    let message = response.encode_to_vec();
-    session.show(&MembershipChange {
-        action: "promoted in",
-        id,
-        header: response.header,
-        added: None,
-        members: response.members,
-        message,
-    })
+    session.show(&MembershipChange::new("promoted in", id, response.header, response.members))
 }
 
 /// `member list`

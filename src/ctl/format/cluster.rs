@@ -1,5 +1,6 @@
 //! Output of member, endpoint and alarm responses.
 
+use prost::Message;
 use serde::Serialize;
 
 use super::{Printable, encoded, header_lines, id, json};
@@ -65,6 +66,15 @@ pub struct MembershipChange {
     pub members: Vec<Member>,
     /// The encoded response, for the `protobuf` format.
     pub message: Vec<u8>,
+}
+
+impl MembershipChange {
+    /// The result of removing, updating or promoting the member `id`.
+    pub fn new(action: &'static str, id: u64, header: Option<ResponseHeader>, members: Vec<Member>) -> MembershipChange {
+        // The three responses have the same encoding as that of `member list`.
+        let message = MemberListResponse { header, members: members.clone() }.encode_to_vec();
+        MembershipChange { action, id, header, added: None, members, message }
+    }
 }
 
 impl Printable for MembershipChange {
