@@ -10,12 +10,12 @@ use crate::pb::{etcdserverpb as pb, mvccpb};
 
 /// Declares structs whose fields are all omitted at their zero value, like Go's `omitempty`.
 macro_rules! omitempty {
-    ($($(#[$attribute:meta])* struct $name:ident $(<$lifetime:lifetime>)? {
+    ($($(#[$attribute:meta])* $visibility:vis struct $name:ident $(<$lifetime:lifetime>)? {
         $($(#[$field_attribute:meta])* $field:ident: $type:ty,)*
     })*) => {$(
         #[derive(PartialEq, Serialize)]
         $(#[$attribute])*
-        struct $name $(<$lifetime>)? {
+        $visibility struct $name $(<$lifetime>)? {
             $(#[serde(skip_serializing_if = "is_zero")] $(#[$field_attribute])* $field: $type,)*
         }
     )*};
@@ -69,25 +69,25 @@ omitempty! {
         lease: i64,
     }
 
-    struct Range<'a> {
+    pub struct Range<'a> {
         header: Option<Header>,
         kvs: Vec<KeyValue<'a>>,
         more: bool,
         count: i64,
     }
 
-    struct Put<'a> {
+    pub struct Put<'a> {
         header: Option<Header>,
         prev_kv: Option<KeyValue<'a>>,
     }
 
-    struct DeleteRange<'a> {
+    pub struct DeleteRange<'a> {
         header: Option<Header>,
         deleted: i64,
         prev_kvs: Vec<KeyValue<'a>>,
     }
 
-    struct Txn<'a> {
+    pub struct Txn<'a> {
         header: Option<Header>,
         succeeded: bool,
         responses: Vec<TxnOp<'a>>,
@@ -229,37 +229,29 @@ fn key_value(kv: &mvccpb::KeyValue) -> KeyValue<'_> {
     }
 }
 
-impl Range<'_> {
-    fn new(response: &pb::RangeResponse) -> Range<'_> {
-        let kvs = response.kvs.iter().map(key_value).collect();
-        Range { header: header(&response.header), kvs, more: response.more, count: response.count }
-    }
+pub fn range(response: &pb::RangeResponse) -> Range<'_> {
+    let kvs = response.kvs.iter().map(key_value).collect();
+    Range { header: header(&response.header), kvs, more: response.more, count: response.count }
 }
 
-impl Put<'_> {
-    fn new(response: &pb::PutResponse) -> Put<'_> {
-        Put { header: header(&response.header), prev_kv: response.prev_kv.as_ref().map(key_value) }
-    }
+pub fn put(response: &pb::PutResponse) -> Put<'_> {
+    Put { header: header(&response.header), prev_kv: response.prev_kv.as_ref().map(key_value) }
 }
 
-impl DeleteRange<'_> {
-    fn new(response: &pb::DeleteRangeResponse) -> DeleteRange<'_> {
-        let prev_kvs = response.prev_kvs.iter().map(key_value).collect();
-        DeleteRange { header: header(&response.header), deleted: response.deleted, prev_kvs }
-    }
+pub fn delete_range(response: &pb::DeleteRangeResponse) -> DeleteRange<'_> {
+    let prev_kvs = response.prev_kvs.iter().map(key_value).collect();
+    DeleteRange { header: header(&response.header), deleted: response.deleted, prev_kvs }
 }
 
-impl Txn<'_> {
-    fn new(response: &pb::TxnResponse) -> Txn<'_> {
-        let results = response.responses.iter().filter_map(|op| op.response.as_ref()).map(|result| match result {
-            Response::ResponseRange(range) => TxnResult::Range(Range::new(range)),
-            Response::ResponsePut(put) => TxnResult::Put(Put::new(put)),
-            Response::ResponseDeleteRange(delete) => TxnResult::DeleteRange(DeleteRange::new(delete)),
-            Response::ResponseTxn(txn) => TxnResult::Txn(Txn::new(txn)),
-        });
-        let responses = results.map(|response| TxnOp { response }).collect();
-        Txn { header: header(&response.header), succeeded: response.succeeded, responses }
-    }
+pub fn txn(response: &pb::TxnResponse) -> Txn<'_> {
+    let results = response.responses.iter().filter_map(|op| op.response.as_ref()).map(|result| match result {
+        Response::ResponseRange(response) => TxnResult::Range(range(response)),
+        Response::ResponsePut(response) => TxnResult::Put(put(response)),
+        Response::ResponseDeleteRange(response) => TxnResult::DeleteRange(delete_range(response)),
+        Response::ResponseTxn(response) => TxnResult::Txn(txn(response)),
+    });
+    let responses = results.map(|response| TxnOp { response }).collect();
+    Txn { header: header(&response.header), succeeded: response.succeeded, responses }
 }
 
 impl Member<'_> {
@@ -281,22 +273,6 @@ pub fn list(items: &[impl Serialize]) -> String {
 
 pub fn header_only(response_header: &Option<pb::ResponseHeader>) -> String {
     to_string(&HeaderOnly { header: header(response_header) })
-}
-
-pub fn range(response: &pb::RangeResponse) -> String {
-    to_string(&Range::new(response))
-}
-
-pub fn put(response: &pb::PutResponse) -> String {
-    to_string(&Put::new(response))
-}
-
-pub fn delete_range(response: &pb::DeleteRangeResponse) -> String {
-    to_string(&DeleteRange::new(response))
-}
-
-pub fn txn(response: &pb::TxnResponse) -> String {
-    to_string(&Txn::new(response))
 }
 
 /// Encodes the `WatchResponse` of etcd's Go client, which differs from the protobuf message.

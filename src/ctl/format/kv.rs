@@ -3,6 +3,7 @@
 use super::{Printable, encoded, header_lines, json, lease};
 use crate::ctl::output::Output;
 use crate::go::quote_bytes;
+use crate::json::to_string;
 use crate::pb::etcdserverpb::response_op::Response;
 use crate::pb::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse, WatchResponse};
 use crate::pb::mvccpb::event::EventType;
@@ -50,7 +51,7 @@ impl Printable for RangeResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        json::range(self)
+        to_string(&json::range(self))
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -75,7 +76,7 @@ impl Printable for PutResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        json::put(self)
+        to_string(&json::put(self))
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -101,7 +102,7 @@ impl Printable for DeleteRangeResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        json::delete_range(self)
+        to_string(&json::delete_range(self))
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -138,7 +139,7 @@ impl Printable for TxnResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        json::txn(self)
+        to_string(&json::txn(self))
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
