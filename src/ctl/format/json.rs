@@ -380,7 +380,8 @@ pub fn role(response: &pb::AuthRoleGetResponse) -> String {
 
 // The Go client's lease responses embed the header, so its fields appear at the top level.
 
-pub fn lease_grant(response: &pb::LeaseGrantResponse) -> String {
+/// Encodes the response to a grant or a renewal. Only that to a grant has an `error`.
+pub fn lease_ttl(response_header: &Option<pb::ResponseHeader>, id: i64, ttl: i64, error: Option<&str>) -> String {
     #[derive(Serialize)]
     #[serde(rename_all = "UPPERCASE")]
     struct Grant<'a> {
@@ -388,22 +389,10 @@ pub fn lease_grant(response: &pb::LeaseGrantResponse) -> String {
         header: Option<Header>,
         id: i64,
         ttl: i64,
-        #[serde(rename = "Error")]
-        error: &'a str,
+        #[serde(rename = "Error", skip_serializing_if = "Option::is_none")]
+        error: Option<&'a str>,
     }
-    to_string(&Grant { header: header(&response.header), id: response.id, ttl: response.ttl, error: &response.error })
-}
-
-pub fn lease_keep_alive(response: &pb::LeaseKeepAliveResponse) -> String {
-    #[derive(Serialize)]
-    #[serde(rename_all = "UPPERCASE")]
-    struct KeepAlive {
-        #[serde(flatten)]
-        header: Option<Header>,
-        id: i64,
-        ttl: i64,
-    }
-    to_string(&KeepAlive { header: header(&response.header), id: response.id, ttl: response.ttl })
+    to_string(&Grant { header: header(response_header), id, ttl, error })
 }
 
 pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse) -> String {

@@ -20,7 +20,7 @@ impl Printable for LeaseGrantResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        json::lease_grant(self)
+        json::lease_ttl(&self.header, self.id, self.ttl, Some(&self.error))
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -59,7 +59,7 @@ impl Printable for LeaseKeepAliveResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        json::lease_keep_alive(self)
+        json::lease_ttl(&self.header, self.id, self.ttl, None)
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
