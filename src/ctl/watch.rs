@@ -19,7 +19,6 @@ use crate::config::lossless;
 use crate::config::value::Form;
 use crate::go::{quote, quote_bytes};
 use crate::pb::etcdserverpb::WatchCreateRequest;
-use crate::pb::mvccpb::event::EventType;
 
 /// Flags of `watch`.
 pub const FLAGS: &[Flag] = &[
@@ -195,11 +194,10 @@ pub fn ended(status: ExitStatus) -> String {
 fn run_for_each(command: &[String], notification: &Notification) -> Result<(), Exit> {
     for event in &notification.response.events {
         let kv = event.kv.clone().unwrap_or_default();
-        let kind = if event.r#type() == EventType::Put { "PUT" } else { "DELETE" };
         let status = Command::new(lossless::os_string(&command[0]))
             .args(command[1..].iter().map(|arg| lossless::os_string(arg)))
             .env("ETCD_WATCH_REVISION", notification.revision().to_string())
-            .env("ETCD_WATCH_EVENT_TYPE", quote(kind))
+            .env("ETCD_WATCH_EVENT_TYPE", quote(event.r#type().as_str_name()))
             .env("ETCD_WATCH_KEY", quote_bytes(&kv.key))
             .env("ETCD_WATCH_VALUE", quote_bytes(&kv.value))
             .status();

@@ -5,9 +5,8 @@ use crate::ctl::output::Output;
 use crate::go::quote_bytes;
 use crate::json::to_string;
 use crate::pb::etcdserverpb::response_op::Response;
-use crate::pb::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse, WatchResponse};
-use crate::pb::mvccpb::event::EventType;
-use crate::pb::mvccpb::{Event, KeyValue};
+use crate::pb::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse};
+use crate::pb::mvccpb::KeyValue;
 
 /// Writes the key and the value on one line each.
 fn lines(kv: &KeyValue, out: &mut Output) {
@@ -110,30 +109,29 @@ impl Printable for DeleteRangeResponse {
     }
 }
 
+fn printable(op: &ResponseOp) -> Option<&dyn Printable> {
+    match op.response.as_ref()? {
+        Response::ResponseRange(response) => Some(response),
+        Response::ResponsePut(response) => Some(response),
+        Response::ResponseDeleteRange(response) => Some(response),
+        Response::ResponseTxn(response) => Some(response),
+    }
+}
+
 impl Printable for TxnResponse {
     fn simple(&self, out: &mut Output) {
         out.line(if self.succeeded { "SUCCESS" } else { "FAILURE" });
-        for response in self.responses.iter().filter_map(|op| op.response.as_ref()) {
+        for response in self.responses.iter().filter_map(printable) {
             out.line("");
-            match response {
-                Response::ResponseRange(response) => response.simple(out),
-                Response::ResponsePut(response) => response.simple(out),
-                Response::ResponseDeleteRange(response) => response.simple(out),
-                Response::ResponseTxn(response) => response.simple(out),
-            }
+            response.simple(out);
         }
     }
 
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
         out.field("Succeeded", self.succeeded);
-        for response in self.responses.iter().filter_map(|op| op.response.as_ref()) {
-            match response {
-                Response::ResponseRange(response) => response.fields(out),
-                Response::ResponsePut(response) => response.fields(out),
-                Response::ResponseDeleteRange(response) => response.fields(out),
-                Response::ResponseTxn(response) => response.fields(out),
-            };
+        for response in self.responses.iter().filter_map(printable) {
+            response.fields(out);
         }
         true
     }
@@ -147,14 +145,10 @@ impl Printable for TxnResponse {
     }
 }
 
-fn kind(event: &Event) -> &'static str {
-    if event.r#type() == EventType::Put { "PUT" } else { "DELETE" }
-}
-
 impl Printable for WatchResponse {
     fn simple(&self, out: &mut Output) {
         for event in &self.events {
-            out.line(kind(event));
+            out.line(event.r#type().as_str_name());
             for kv in event.prev_kv.iter().chain(&event.kv) {
                 lines(kv, out);
             }
@@ -164,7 +158,7 @@ impl Printable for WatchResponse {
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
         for event in &self.events {
-            out.field("Type", kind(event));
+            out.field("Type", event.r#type().as_str_name());
             if let Some(kv) = &event.prev_kv {
                 kv_fields("Prev", kv, out);
             }
