@@ -1,23 +1,16 @@
 //! `auth enable|disable|status`
 
 use super::flags::CommandLine;
-use super::session::Session;
+use super::session::{Session, call_and_show};
 use super::{Exit, ROOT_NAME};
 use crate::pb::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest,
 };
 
-/// Opens the session of the subcommand `name`, which takes no arguments.
-fn open(line: &CommandLine, name: &str) -> Result<Session, Exit> {
-    if !line.args.is_empty() {
-        return Err(Exit::bad_args(format!("auth {name} command does not accept any arguments")));
-    }
-    Session::open(line)
-}
-
 /// `auth enable`. If the root user lacks the root role, it creates and grants that role first.
 pub fn enable(line: &CommandLine) -> Result<(), Exit> {
-    let mut session = open(line, "enable")?;
+    line.require_no_args("auth enable command does not accept any arguments")?;
+    let mut session = Session::open(line)?;
     match session.call(&AuthEnableRequest {}) {
         Ok(_) => {}
         Err(exit) if exit.text == "etcdserver: root user does not have root role" => {
@@ -33,7 +26,8 @@ pub fn enable(line: &CommandLine) -> Result<(), Exit> {
 
 /// `auth disable`
 pub fn disable(line: &CommandLine) -> Result<(), Exit> {
-    let mut session = open(line, "disable")?;
+    line.require_no_args("auth disable command does not accept any arguments")?;
+    let mut session = Session::open(line)?;
     session.call(&AuthDisableRequest {})?;
     session.out.line("Authentication Disabled");
     session.out.flush()
@@ -41,7 +35,6 @@ pub fn disable(line: &CommandLine) -> Result<(), Exit> {
 
 /// `auth status`
 pub fn status(line: &CommandLine) -> Result<(), Exit> {
-    let mut session = open(line, "status")?;
-    let response = session.call(&AuthStatusRequest {})?;
-    session.show(&response)
+    line.require_no_args("auth status command does not accept any arguments")?;
+    call_and_show(line, &AuthStatusRequest {})
 }

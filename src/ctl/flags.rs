@@ -190,6 +190,11 @@ impl CommandLine {
         lossless::bytes(self.text(name))
     }
 
+    /// Fails with `error` if there are positional arguments.
+    pub fn require_no_args(&self, error: &str) -> Result<(), Exit> {
+        if self.args.is_empty() { Ok(()) } else { Err(Exit::bad_args(error)) }
+    }
+
     /// Checks that the flags `names` and the first `count` positional arguments are UTF-8.
     pub fn require_utf8(&self, names: &[Flag], count: usize) -> Result<(), Exit> {
         names.iter().try_for_each(|flag| require_utf8(self.text(flag.name), &format!("--{}", flag.name)))?;

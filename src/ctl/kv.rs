@@ -7,7 +7,7 @@ use super::Exit;
 use super::flags::{CommandLine, Flag, flag, lease_id, switch};
 use super::output::Format;
 use super::prefix::prefix_end;
-use super::session::Session;
+use super::session::{Session, call_and_show};
 use crate::client::{Failure, RANGE_STREAM, block_on, timeout_after};
 use crate::config::lossless;
 use crate::config::value::Form;
@@ -199,9 +199,7 @@ pub fn put_request(line: &CommandLine) -> Result<PutRequest, Exit> {
 /// `put KEY [VALUE]`
 pub fn put(line: &CommandLine) -> Result<(), Exit> {
     let request = put_request(line)?;
-    let mut session = Session::open(line)?;
-    let response = session.call(&request)?;
-    session.show(&response)
+    call_and_show(line, &request)
 }
 
 /// Builds the request of `del`. For two arguments without `--range`, it warns and sleeps for two

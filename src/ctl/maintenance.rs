@@ -5,11 +5,11 @@ use std::time::Instant;
 use super::Exit;
 use super::endpoint::{endpoints, took};
 use super::flags::{CommandLine, Flag, flag, integer, switch};
-use super::session::Session;
+use super::session::{Session, call_and_show};
 use crate::config::lossless;
 use crate::config::value::Form;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
-use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest};
+use crate::pb::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, DefragmentRequest};
 use crate::terminal::progress::with_elapsed;
 
 /// Flags of `compaction`.
@@ -19,6 +19,8 @@ pub const DEFRAG: &[Flag] = &[
     super::endpoint::FLAGS[0],
     flag("data-dir", Form::Text, "", "defragment this data directory of a stopped member, instead of the endpoints"),
 ];
+
+const LIST_ALARMS: AlarmRequest = AlarmRequest { action: AlarmAction::Get as i32, member_id: 0, alarm: AlarmType::None as i32 };
 
 /// `compaction REVISION`
 pub fn compaction(line: &CommandLine) -> Result<(), Exit> {
@@ -58,35 +60,21 @@ pub fn defrag(line: &CommandLine) -> Result<(), Exit> {
     if has_failed { Err(Exit::error("")) } else { Ok(()) }
 }
 
-fn alarm(line: &CommandLine, action: AlarmAction) -> Result<(), Exit> {
-    let mut session = Session::open(line)?;
-    let request = |action: AlarmAction, member_id, alarm| AlarmRequest { action: action.into(), member_id, alarm };
-    let raised = session.call(&request(AlarmAction::Get, 0, AlarmType::None.into()))?;
-    if action == AlarmAction::Get {
-        return session.show(&raised);
-    }
-    // Each alarm needs its own request. The responses are merged for printing.
-    let mut disarmed = crate::pb::etcdserverpb::AlarmResponse { header: None, ..raised.clone() };
-    disarmed.alarms.clear();
-    for alarm in &raised.alarms {
-        let response = session.call(&request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm))?;
-        disarmed.alarms.extend(response.alarms);
-    }
-    session.show(&disarmed)
-}
-
 /// `alarm list`
 pub fn alarm_list(line: &CommandLine) -> Result<(), Exit> {
-    if !line.args.is_empty() {
-        return Err(Exit::bad_args("alarm list command accepts no arguments"));
-    }
-    alarm(line, AlarmAction::Get)
+    line.require_no_args("alarm list command accepts no arguments")?;
+    call_and_show(line, &LIST_ALARMS)
 }
 
 /// `alarm disarm`
 pub fn alarm_disarm(line: &CommandLine) -> Result<(), Exit> {
-    if !line.args.is_empty() {
-        return Err(Exit::bad_args("alarm disarm command accepts no arguments"));
+    line.require_no_args("alarm disarm command accepts no arguments")?;
+    let mut session = Session::open(line)?;
+    // Each alarm needs its own request. The responses are merged for printing.
+    let mut disarmed = AlarmResponse::default();
+    for raised in session.call(&LIST_ALARMS)?.alarms {
+        let request = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id: raised.member_id, alarm: raised.alarm };
+        disarmed.alarms.extend(session.call(&request)?.alarms);
     }
-    alarm(line, AlarmAction::Deactivate)
+    session.show(&disarmed)
 }

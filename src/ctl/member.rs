@@ -5,7 +5,7 @@ use prost::Message;
 use super::flags::{CommandLine, Flag, flag, integer, member_id, switch};
 use super::format::{LeaderTransfer, MembershipChange};
 use super::output::Format;
-use super::session::Session;
+use super::session::{Session, call_and_show};
 use super::{Exit, kv};
 use crate::config::url::Url;
 use crate::config::value::Form;
@@ -110,9 +110,7 @@ pub fn promote(line: &CommandLine) -> Result<(), Exit> {
 /// `member list`
 pub fn list(line: &CommandLine) -> Result<(), Exit> {
     let request = MemberListRequest { linearizable: !kv::is_serializable(line)? };
-    let mut session = Session::open(line)?;
-    let response = session.call(&request)?;
-    session.show(&response)
+    call_and_show(line, &request)
 }
 
 /// `move-leader ID`. Only the leader can transfer leadership, so it must be among the endpoints.

@@ -6,7 +6,7 @@ use super::Exit;
 use super::flags::{CommandLine, Flag, switch};
 use super::format::{Acknowledged, RoleDetails};
 use super::prefix::prefix_end;
-use super::session::Session;
+use super::session::{Session, call_and_show};
 use crate::config::lossless;
 use crate::pb::authpb::{Permission, permission};
 use crate::pb::etcdserverpb::{
@@ -52,12 +52,8 @@ pub fn get(line: &CommandLine) -> Result<(), Exit> {
 
 /// `role list`
 pub fn list(line: &CommandLine) -> Result<(), Exit> {
-    if !line.args.is_empty() {
-        return Err(Exit::bad_args("role list command requires no arguments"));
-    }
-    let mut session = Session::open(line)?;
-    let response = session.call(&AuthRoleListRequest {})?;
-    session.show(&response)
+    line.require_no_args("role list command requires no arguments")?;
+    call_and_show(line, &AuthRoleListRequest {})
 }
 
 /// `role grant-permission ROLE TYPE KEY [END]`

@@ -129,6 +129,13 @@ impl Session {
     }
 }
 
+/// Runs a command that sends one request and prints the response.
+pub fn call_and_show<R: Unary<Reply: Printable>>(line: &CommandLine, request: &R) -> Result<(), Exit> {
+    let mut session = Session::open(line)?;
+    let response = session.call(request)?;
+    session.show(&response)
+}
+
 /// Logs in within `timeout`, if the client has a user name and a password. As in etcdctl, a failure
 /// has the exit code of a connection error, whatever the command.
 pub fn log_in(client: &mut Client, timeout: Duration) -> Result<(), Exit> {

@@ -19,9 +19,7 @@ pub const FLAGS: &[Flag] =
 
 /// `txn`
 pub fn txn(line: &CommandLine) -> Result<(), Exit> {
-    if !line.args.is_empty() {
-        return Err(Exit::bad_args("txn command does not accept argument"));
-    }
+    line.require_no_args("txn command does not accept argument")?;
     let mut session = Session::open(line)?;
     let mut prompt = |text: &str| match line.is_on("interactive") {
         true => {

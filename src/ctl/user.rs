@@ -2,7 +2,7 @@
 
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::format::{Acknowledged, RoleDetails, UserDetails};
-use super::session::Session;
+use super::session::{Session, call_and_show};
 use super::{Exit, password};
 use crate::config::value::Form;
 use crate::pb::authpb::UserAddOptions;
@@ -77,12 +77,8 @@ pub fn get(line: &CommandLine) -> Result<(), Exit> {
 
 /// `user list`
 pub fn list(line: &CommandLine) -> Result<(), Exit> {
-    if !line.args.is_empty() {
-        return Err(Exit::bad_args("user list command requires no arguments"));
-    }
-    let mut session = Session::open(line)?;
-    let response = session.call(&AuthUserListRequest {})?;
-    session.show(&response)
+    line.require_no_args("user list command requires no arguments")?;
+    call_and_show(line, &AuthUserListRequest {})
 }
 
 /// `user passwd NAME`
