@@ -80,9 +80,7 @@ impl Run for Migrate {
         if !self.unexpected.is_empty() || self.from.is_empty() || self.data_dir.is_empty() {
             return Err(Exit::bad_args("migrate takes no arguments, and requires --from PATH and --data-dir DIR"));
         }
-        if Format::requested(line)? != Format::Simple {
-            return Err(Exit::bad_feature("migrate supports only --write-out=simple"));
-        }
+        Format::require_simple(line, "migrate")?;
         let config = server_config(&self.server_flags(), &[]).map_err(Exit::error)?;
         let options = Options {
             from: lossless::path(&self.from),

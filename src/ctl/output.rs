@@ -21,19 +21,17 @@ pub enum Format {
 impl Format {
     /// The format that `--write-out` selects.
     pub fn requested(line: &CommandLine) -> Result<Format, Exit> {
-        Format::parse(line.text("write-out")).ok_or_else(|| Exit::bad_feature("unsupported output format"))
+        let all = [Format::Simple, Format::Fields, Format::Json, Format::Protobuf, Format::Table];
+        let named = all.into_iter().find(|format| format.name() == line.text("write-out"));
+        named.ok_or_else(|| Exit::bad_feature("unsupported output format"))
     }
 
-    /// Parses a value of `--write-out`.
-    pub fn parse(name: &str) -> Option<Format> {
-        Some(match name {
-            "simple" => Format::Simple,
-            "fields" => Format::Fields,
-            "json" => Format::Json,
-            "protobuf" => Format::Protobuf,
-            "table" => Format::Table,
-            _ => return None,
-        })
+    /// Fails unless `--write-out` selects `simple`, the only format of `command`.
+    pub fn require_simple(line: &CommandLine, command: &str) -> Result<(), Exit> {
+        match Format::requested(line)? {
+            Format::Simple => Ok(()),
+            _ => Err(Exit::bad_feature(format!("{command} supports only --write-out=simple"))),
+        }
     }
 
     /// The error of a command that lacks this format.

@@ -166,9 +166,7 @@ pub(crate) fn names_endpoints(line: &CommandLine) -> bool {
 
 /// The shared flags of the command `name`, which changes a board.
 pub(crate) fn invocation(name: &str, line: &CommandLine, consent: Consent) -> Result<Invocation, Exit> {
-    if Format::requested(line)? != Format::Simple {
-        return Err(Exit::bad_feature(format!("{name} supports only --write-out=simple")));
-    }
+    Format::require_simple(line, name)?;
     Ok(Invocation { consent, endpoints: given_endpoints(line) })
 }
 

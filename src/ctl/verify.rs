@@ -51,9 +51,7 @@ impl Run for Verify {
                 "verify takes no arguments: name the directory with --data-dir. To check a backup, run `bramble snapshot status FILE`",
             ));
         }
-        if Format::requested(line)? != Format::Simple {
-            return Err(Exit::bad_feature("verify supports only --write-out=simple"));
-        }
+        Format::require_simple(line, "verify")?;
         if let Some(path) = &self.salvage {
             return salvage(&self, &lossless::path(path));
         }

@@ -15,10 +15,10 @@ use super::fields::text;
 use super::get::{check_is_shown, decoded, exported};
 use super::names::{self, Name};
 use super::source::{Keys, Source, Stored, Write};
-use super::{Printer, View, render};
+use super::{View, render};
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
-use crate::ctl::output::Format;
+use crate::ctl::output::{Format, Output};
 use crate::ctl::snapshot::print_warnings;
 use crate::pb::mvccpb::KeyValue;
 
@@ -42,9 +42,8 @@ struct Inventory {
 }
 
 pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
-    let Printer { mut out, format: Format::Simple } = Printer::new(line)? else {
-        return Err(Exit::bad_feature("registry export supports only --write-out=simple"));
-    };
+    Format::require_simple(line, "registry export")?;
+    let mut out = Output::new(false);
     let mut view = args.view();
     if view.namespace.is_empty() {
         return Err(Exit::bad_args("registry export needs -n NAMESPACE. For one object, use `registry get --export`"));

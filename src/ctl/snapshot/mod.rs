@@ -72,9 +72,7 @@ pub fn status(line: &CommandLine) -> Result<(), Exit> {
 /// `snapshot files FILE|DIR|URL`
 pub fn files(line: &CommandLine) -> Result<(), Exit> {
     let named = Named::from_line("files", line)?;
-    if Format::requested(line)? != Format::Simple {
-        return Err(Exit::bad_feature("snapshot files supports only --write-out=simple"));
-    }
+    Format::require_simple(line, "snapshot files")?;
     if line.is_given("extract") && line.text("extract").is_empty() {
         return Err(Exit::bad_args("--extract must name a directory"));
     }
@@ -102,9 +100,7 @@ pub fn export(line: &CommandLine) -> Result<(), Exit> {
     if line.text("format") != "kine-sql" {
         return Err(Exit::bad_args("snapshot export requires --format=kine-sql"));
     }
-    if Format::requested(line)? != Format::Simple {
-        return Err(Exit::bad_feature("snapshot export supports only --write-out=simple"));
-    }
+    Format::require_simple(line, "snapshot export")?;
     let identities = read_identities(&line.texts(IDENTITY.name))?;
     let backup = named.inspect(&identities, |backup, _| Ok(backup))?;
     let export = with_progress(|progress| KineExport::new(&backup, progress))?;
