@@ -153,8 +153,5 @@ async fn sleep(client: &mut Client, time: Duration) {
         }
         future::pending().await
     };
-    let over = async {
-        Timer::after(time).await;
-    };
-    future::or(over, listen).await;
+    future::or(Timer::after(time), listen).await;
 }

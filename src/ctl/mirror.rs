@@ -4,15 +4,13 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_lite::future;
-use smol::Timer;
 
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::prefix::prefix_end;
 use super::session::{Session, TlsFlags, log_in, login, tls};
 use super::watch_stream::{WatchStream, reason};
-use crate::client::{Client, Endpoint, Failure, Options, block_on};
+use crate::client::{Client, Endpoint, Failure, Options, block_on, timeout_after};
 use crate::config::lossless;
 use crate::config::value::Form;
 use crate::pb::etcdserverpb::request_op::Request;
@@ -165,11 +163,7 @@ async fn follow_changes(source: &mut Client, mirror: &mut Mirror, start_revision
     let mut events = WatchStream::default();
     events.add(source, WatchCreateRequest { key: key.into(), range_end, start_revision, ..WatchCreateRequest::default() })?;
     loop {
-        let notification = future::or(async { events.next(source).await.map(Some) }, async {
-            Timer::after(REPORT_INTERVAL).await;
-            Ok(None)
-        });
-        let Some(notification) = notification.await? else {
+        let Some(notification) = timeout_after(Some(REPORT_INTERVAL), events.next(source)).await.transpose()? else {
             println_lossy!("{}", mirror.count);
             continue;
         };

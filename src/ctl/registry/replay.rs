@@ -2,11 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use futures_lite::future;
-use smol::Timer;
-
 use super::server::Server;
-use crate::client::{Client, block_on};
+use crate::client::{Client, block_on, timeout_after};
 use crate::ctl::Exit;
 use crate::ctl::watch_stream::{WatchStream, reason};
 use crate::pb::etcdserverpb::WatchCreateRequest;
@@ -61,12 +58,7 @@ fn receive(
             Until::Time(time) => time.saturating_sub(start.elapsed()),
             Until::Never => Duration::MAX,
         };
-        let next = async { events.next(client).await.map(Some) };
-        let timeout = async {
-            Timer::after(pause).await;
-            Ok(None)
-        };
-        let Some(notification) = block_on(future::or(next, timeout))? else {
+        let Some(notification) = block_on(timeout_after(Some(pause), events.next(client))).transpose()? else {
             if matches!(until, Until::Time(_)) {
                 return Ok(Outcome::Complete);
             }
