@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::prefix::prefix_end;
-use super::session::{Session, TlsFlags, log_in, login, tls};
+use super::session::{Session, log_in, login, tls};
 use super::watch_stream::{WatchStream, reason};
 use crate::client::{Client, Endpoint, Failure, Options, block_on, timeout_after};
 use crate::config::lossless;
@@ -105,7 +105,7 @@ pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
     };
     let options = Options {
         endpoints: vec![Endpoint::parse(endpoint)],
-        tls: tls(line, &TlsFlags { ca: "dest-cacert", cert: "dest-cert", key: "dest-key" })?,
+        tls: tls(line, "dest-")?,
         always_tls: !line.is_on("dest-insecure-transport"),
         credentials,
         ..session.client.options().clone()

@@ -182,7 +182,7 @@ fn options(line: &CommandLine) -> Result<Options, Exit> {
     };
     Ok(Options {
         endpoints: discovery::endpoints(line)?.iter().map(|text| Endpoint::parse(text)).collect(),
-        tls: tls(line, &TlsFlags { ca: "cacert", cert: "cert", key: "key" })?,
+        tls: tls(line, "")?,
         always_tls: !line.is_on("insecure-transport"),
         credentials: credentials(line.text("auth-jwt-token"), line.text("user"), line.text("password"))?,
         dial_timeout: line.duration("dial-timeout"),
@@ -193,31 +193,21 @@ fn options(line: &CommandLine) -> Result<Options, Exit> {
     })
 }
 
-/// The names of the flags that hold the TLS files for one cluster.
-pub struct TlsFlags {
-    /// The CA certificates that verify the server.
-    pub ca: &'static str,
-    /// The client certificate.
-    pub cert: &'static str,
-    /// The client's private key.
-    pub key: &'static str,
-}
-
-/// Builds the TLS settings from the flags in `names`.
-pub fn tls(line: &CommandLine, names: &TlsFlags) -> Result<Tls, Exit> {
+/// Builds the TLS settings from the flags `cacert`, `cert` and `key`, each with `prefix` before its name.
+pub fn tls(line: &CommandLine, prefix: &str) -> Result<Tls, Exit> {
     let file = |name: &str| match line.text(name) {
         "" if line.is_given(name) => Err(Exit::bad_args(format!("empty string is passed to --{name} option"))),
         "" => Ok(None),
         path => Ok(Some(lossless::path(path))),
     };
-    let client_cert_file = file(names.cert)?;
-    let client_key_file = file(names.key)?;
+    let client_cert_file = file(&format!("{prefix}cert"))?;
+    let client_key_file = file(&format!("{prefix}key"))?;
     if client_cert_file.is_some() != client_key_file.is_some() {
-        return Err(Exit::bad_args(format!("--{} and --{} must be set together", names.cert, names.key)));
+        return Err(Exit::bad_args(format!("--{prefix}cert and --{prefix}key must be set together")));
     }
     // `auto_tls` disables verification, because such servers have self-signed certificates.
     let auto_tls = line.is_on("insecure-skip-tls-verify");
-    let trusted_ca_file = file(names.ca)?.filter(|_| !auto_tls);
+    let trusted_ca_file = file(&format!("{prefix}cacert"))?.filter(|_| !auto_tls);
     Ok(Tls { trusted_ca_file, client_cert_file, client_key_file, auto_tls, min_version: TlsVersion::Tls12, ..Tls::default() })
 }
 
