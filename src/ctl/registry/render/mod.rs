@@ -12,6 +12,7 @@ use std::fmt::Write;
 
 use serde_json::{Number, Value};
 
+use crate::escape::is_unsafe;
 pub use yaml::yaml;
 
 /// Passes each line of `kubectl get -o json` to `print`, without its newline.
@@ -62,18 +63,7 @@ fn write_json(value: &Value, line: &mut String, print: &mut Printer<'_>, depth: 
         }
         Value::String(text) => write_string(text, line, print.is_some()),
         Value::Number(number) => line.push_str(&json_number(number)),
-        other => line.push_str(keyword(other)),
-    }
-}
-
-/// Returns the text, in JSON and in YAML, of null, a boolean or an empty collection.
-fn keyword(value: &Value) -> &'static str {
-    match value {
-        Value::Bool(true) => "true",
-        Value::Bool(false) => "false",
-        Value::Array(_) => "[]",
-        Value::Object(_) => "{}",
-        _ => "null",
+        other => line.push_str(&other.to_string()),
     }
 }
 
@@ -89,11 +79,6 @@ fn write_string(text: &str, line: &mut String, escape_html: bool) {
         }
     }
     line.push('"');
-}
-
-/// Returns whether a character controls a terminal, breaks a line or changes the direction of text.
-fn is_unsafe(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Formats a number as Go's `encoding/json` does.

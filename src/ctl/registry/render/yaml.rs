@@ -9,7 +9,8 @@ use std::collections::BinaryHeap;
 use serde_json::{Number, Value};
 
 use super::plain::{has_indicator, is_typed};
-use super::{format_float, is_unsafe, json_number, keyword};
+use super::{format_float, json_number};
+use crate::escape::is_unsafe;
 
 /// A scalar is folded at the first space after this column.
 const FOLD_COLUMN: usize = 80;
@@ -74,7 +75,8 @@ impl Writer<'_> {
             }
             Value::String(text) => self.string(text, indent, true),
             Value::Number(number) => self.write(&yaml_number(number)),
-            other => self.write(keyword(other)),
+            // Null, a boolean and an empty collection are written as in JSON.
+            other => self.write(&other.to_string()),
         }
     }
 
