@@ -83,9 +83,17 @@ macro_rules! subcommands {
         impl $name {
             /// The objects that the shared flags select.
             pub(super) fn view(&self) -> View {
-                let view = View::new(&self.etcd_prefix, &self.namespace, self.show_secrets, self.backup.as_deref());
-                let selection = Selection { member: self.member.clone(), history: self.history, at: self.at };
-                View { identity_files: self.identity.clone(), selection, ..view }
+                let prefix = self.etcd_prefix.trim_end_matches('/');
+                View {
+                    prefix: prefix.to_owned(),
+                    path: format!("{prefix}/"),
+                    namespace: self.namespace.clone(),
+                    show_secrets: self.show_secrets,
+                    backup: self.backup.clone(),
+                    selection: Selection { member: self.member.clone(), history: self.history, at: self.at },
+                    identity_files: self.identity.clone(),
+                    identities: Default::default(),
+                }
             }
         }
     )*};

@@ -86,21 +86,6 @@ struct View {
 }
 
 impl View {
-    fn new(etcd_prefix: &str, namespace: &str, show_secrets: bool, backup: Option<&str>) -> View {
-        let prefix = etcd_prefix.trim_end_matches('/').to_owned();
-        let path = format!("{prefix}/");
-        View {
-            prefix,
-            path,
-            namespace: namespace.to_owned(),
-            show_secrets,
-            backup: backup.map(str::to_owned),
-            selection: Selection::default(),
-            identity_files: Vec::new(),
-            identities: OnceCell::new(),
-        }
-    }
-
     /// Opens the store, and narrows the view to `resource`.
     fn open(&mut self, line: &CommandLine, resource: Option<&str>) -> Result<Source, Exit> {
         let mut source = self.open_source(line)?;
