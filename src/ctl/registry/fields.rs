@@ -100,11 +100,7 @@ fn children<'v>(path: &str, value: &'v Value, item_key: Option<&str>) -> Vec<(St
 
 /// Maps each step to its position.
 fn positions<'c>(children: &'c [(String, &Value)]) -> HashMap<&'c str, usize> {
-    let mut positions = HashMap::new();
-    for (at, (step, _)) in children.iter().enumerate() {
-        positions.insert(step.as_str(), at);
-    }
-    positions
+    children.iter().enumerate().map(|(at, (step, _))| (step.as_str(), at)).collect()
 }
 
 /// The first field that every item has and that is unique within each side.

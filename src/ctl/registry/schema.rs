@@ -111,14 +111,8 @@ pub fn message(index: usize) -> &'static [Field] {
 impl Table {
     fn parse(text: &'static str) -> Option<Table> {
         let (kinds, lines) = text.strip_prefix(HEADER)?.split_once("\n\n")?;
-        let mut messages = Vec::new();
-        for line in lines.split_terminator('\n') {
-            let mut fields = Vec::new();
-            for field in line.split_terminator(' ') {
-                fields.push(Field::parse(field)?);
-            }
-            messages.push(fields);
-        }
+        let parse_message = |line: &'static str| line.split_terminator(' ').map(Field::parse).collect::<Option<Vec<_>>>();
+        let messages = lines.split_terminator('\n').map(parse_message).collect::<Option<_>>()?;
         Some(Table { kinds, messages })
     }
 }
