@@ -8,7 +8,7 @@
 use argh::{ArgsInfo, CommandInfoWithArgs, EarlyExit, FlagInfo, FlagInfoKind, FromArgs, Optionality, SubCommandInfo};
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, flag, switch};
+use super::flags::{CommandLine, Flag};
 use super::help::unknown_command;
 use super::native_help::help;
 use crate::config::lossless;
@@ -140,16 +140,17 @@ fn normalise<'w>(
 
 /// The flags that argh declares for `command`. Their values are left for argh to validate.
 fn flags(command: &CommandInfoWithArgs) -> impl Iterator<Item = Flag> {
-    command.flags.iter().filter(|info| info.long != "--help").map(|FlagInfo { kind, long, short, optionality, .. }| {
-        let name = long.trim_start_matches('-');
-        match kind {
-            FlagInfoKind::Switch => Flag { short: *short, ..switch(name, "") },
-            FlagInfoKind::Option { .. } if *optionality == Optionality::Repeating => {
-                Flag { short: *short, ..flag(name, Form::List, "", "") }
-            }
-            FlagInfoKind::Option { .. } => Flag { short: *short, ..flag(name, Form::Text, "", "") },
-        }
-    })
+    command.flags.iter().filter(|info| info.long != "--help").map(to_flag)
+}
+
+/// Converts argh's declaration of a flag.
+pub fn to_flag(info: &FlagInfo<'static>) -> Flag {
+    let (form, default) = match info.kind {
+        FlagInfoKind::Switch => (Form::Bool, "false"),
+        FlagInfoKind::Option { .. } if info.optionality == Optionality::Repeating => (Form::List, ""),
+        FlagInfoKind::Option { .. } => (Form::Text, ""),
+    };
+    Flag { name: info.long.trim_start_matches('-'), short: info.short, form, default, about: info.description }
 }
 
 /// Finds a subcommand by its name or by an unambiguous prefix.

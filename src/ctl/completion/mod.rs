@@ -4,10 +4,11 @@
 //! the lines that this prints, so an installed script stays correct after an upgrade. Without
 //! candidates the shell completes file names.
 
-use argh::{CommandInfoWithArgs, FlagInfoKind};
+use argh::CommandInfoWithArgs;
 
 use super::command::{Action, Command};
 use super::flags::{CommandLine, Flag, flag, switch};
+use super::native::to_flag;
 use super::native_help::listed_flags;
 use super::{Exit, session};
 use crate::config;
@@ -55,21 +56,14 @@ impl Node {
     fn new(command: &Command) -> Node {
         let Command { name, about, flags, action, .. } = command;
         match action {
-            Action::Run(_) => Node { name, about, flags: flags.to_vec(), subcommands: Vec::new() },
-            Action::Group(commands) => {
-                Node { name, about, flags: flags.to_vec(), subcommands: commands.iter().map(Node::new).collect() }
-            }
             Action::Native(native) => Node { about, ..Node::native(name, &(native.info)()) },
+            _ => Node { name, about, flags: flags.to_vec(), subcommands: command.subcommands().iter().map(Node::new).collect() },
         }
     }
 
     fn native(name: &'static str, info: &CommandInfoWithArgs) -> Node {
-        let flags = listed_flags(info).map(|info| {
-            let form = if info.kind == FlagInfoKind::Switch { Form::Bool } else { Form::Text };
-            Flag { short: info.short, ..flag(info.long.trim_start_matches('-'), form, "", info.description) }
-        });
         let subcommands = info.commands.iter().map(|sub| Node::native(sub.name, &sub.command)).collect();
-        Node { name, about: info.description, flags: flags.collect(), subcommands }
+        Node { name, about: info.description, flags: listed_flags(info).map(to_flag).collect(), subcommands }
     }
 }
 
