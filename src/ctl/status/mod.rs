@@ -5,6 +5,7 @@ mod problem;
 mod service;
 
 use std::io::ErrorKind;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use argh::{ArgsInfo, FromArgs};
@@ -16,6 +17,7 @@ use super::native::Run;
 use super::output::Format;
 use super::session::{Session, names_endpoints};
 use crate::board::k3s::model::report;
+use crate::board::machine::paths::{HANDOVER_JOURNAL, SWITCH_JOURNAL};
 use crate::board::machine::service::Unit;
 use crate::board::operation::pending;
 use crate::client::{Failure, block_on, timeout_after};
@@ -28,6 +30,9 @@ pub(crate) use service::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
 
 /// How long the first request may take. The command then looks for the cause, before it waits for the rest of its timeout.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
+
+/// How long a report that the page must not lack may take.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Show a summary of a Bramble member's health, cluster and storage.
 #[derive(ArgsInfo, FromArgs)]
@@ -84,7 +89,9 @@ fn refresh_reports() {
             pending::publish();
             report::publish();
         };
-        block_on(timeout_after(Some(FIRST_ATTEMPT), smol::unblock(publish)));
+        // An outdated report would hide an unfinished change of k3s's datastore.
+        let is_switching = [SWITCH_JOURNAL, HANDOVER_JOURNAL].iter().any(|record| Path::new(record).exists());
+        block_on(timeout_after(Some(if is_switching { REPORT_TIMEOUT } else { FIRST_ATTEMPT }), smol::unblock(publish)));
     }
 }
 
