@@ -3,10 +3,10 @@
 //! | File | Contents | Lifetime |
 //! |---|---|---|
 //! | `revision` | The revision of the last restored store, in decimal | Until the package is purged |
-//! | `unfinished` | The source of that restore, as reports name it, and the flags that select a state | Until the service has started |
+//! | `unfinished` | The source of that restore, as reports name it, and the flags that select a state | Until the command has ended |
 //! | `command` | Its command line, for `bramble status` | Until the next restore |
 //! | `backup` | The name of the scheduled backup that it has chosen, if any | Until the next restore |
-//! | `salvage.db` | A snapshot of the old store, if that is the state to restore | Until the service has started |
+//! | `salvage.db` | A snapshot of the old store, if that is the state to restore | Until the command has ended |
 //! | `files/` | Carried files that were not put back | Until the package is purged |
 
 use std::fs;

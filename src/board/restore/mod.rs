@@ -79,6 +79,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         false => Resumption::plan(service, source.destination().zip(file), reader.identities.recipients()),
     };
     let is_same = journal.is_unfinished() && request.command() == journal::last_command();
+    let is_unfinished = journal.is_unfinished() || operation.is_resumed;
     let is_repeated = is_same || journal.resembles(&source, request);
     match &present {
         Present::Intact(store) if is_repeated && journal.has_restored(store.revision) => {
@@ -92,9 +93,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
             let resumption = resumption(journal::restored_file().as_ref());
             return if operation.agree(&plan)? { replace::start(service, resumption) } else { Ok(()) };
         }
-        Present::Intact(_)
-            if journal.is_unfinished() && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) =>
-        {
+        Present::Intact(_) if is_unfinished && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) => {
             return keep_present(service, operation);
         }
         _ => {}
@@ -133,7 +132,8 @@ fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
         // This removes only an empty directory.
         _ = fs::remove_dir(service.config.dirs().staging());
         service.start()?;
-        println_lossy!("Next, check k3s and the backups: sudo bramble status");
+        Resumption::plan(service, None, &[]).apply(service);
+        report::print_findings();
     }
     Ok(())
 }
