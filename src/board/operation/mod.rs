@@ -98,7 +98,7 @@ impl Operation {
         self.has_begun.set(true);
         if let Some((path, line)) = &self.note {
             // A full card must not keep the owner from moving the store or its backups off it.
-            _ = folder::write(path, line);
+            _ = folder::write_private(path, line);
         }
         Ok(true)
     }

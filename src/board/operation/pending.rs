@@ -114,7 +114,7 @@ pub fn publish() {
     let mut published = None;
     // A command may end, and publish that, between the reading and the writing.
     loop {
-        let findings = Vec::from_iter(NOTED.into_iter().filter_map(|kind| Some(read_one(kind, None)?.finding(Warning))));
+        let findings = Vec::from_iter(NOTED.into_iter().filter_map(|kind| Some(read_one(kind, None)?.public_finding(kind))));
         if published.as_ref() == Some(&findings) {
             return;
         }
@@ -144,6 +144,13 @@ impl Pending {
         Finding::new(id, severity, format!("{subject} has not finished: unless it still runs, repeat it.")).run(self.line.clone())
     }
 
+    /// The report for the status page. Its readers must not learn a bucket's options, or where a key is.
+    fn public_finding(&self, kind: Kind) -> Finding {
+        let file = if self.progress == Progress::Restoring { RESTORE_COMMAND.into() } else { note_path(kind) };
+        let is_private = self.line.contains("://") || self.line.contains(" --identity ");
+        self.finding(Warning).run(if is_private { format!("sudo cat {}", file.display()) } else { self.line.clone() })
+    }
+
     /// The sentence for an owner who cannot continue the command.
     fn way_out(&self, data_dir: &Path) -> String {
         let dir = shell_word(data_dir);
@@ -152,7 +159,7 @@ impl Pending {
             Progress::Switching { .. } => "If it fails, see `sudo bramble k3s status`".into(),
             Progress::Restoring => format!("To keep a store that is in place, run `sudo bramble restore {dir}`"),
             Progress::Moved => format!("If the new disk is lost, run `sudo bramble disk {dir}`"),
-            Progress::Begun(Kind::Backup) if is_on_trial() => "To discard its settings, run `sudo bramble backup`".into(),
+            Progress::Begun(kind) if !note_path(kind).exists() => "Its trial settings also end with a reboot".into(),
             Progress::Begun(kind) => format!("To give it up, run `sudo rm {}`", note_path(kind).display()),
         }
     }
