@@ -92,7 +92,8 @@ impl Operation {
     ///
     /// A command must change nothing before this has returned true, because every earlier error says so.
     pub fn agree(&self, plan: &Plan) -> Result<bool> {
-        if !self.consent.agree(plan)? {
+        let is_agreed = self.consent.agree(plan);
+        if !is_agreed.map_err(|error| if self.has_begun.get() { error.outcome("The steps above were taken") } else { error })? {
             return Ok(false);
         }
         self.has_begun.set(true);
