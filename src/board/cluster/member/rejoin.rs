@@ -3,6 +3,7 @@
 //! The store moves only after a quorum of the other boards has added this one as a learner. A current member of that cluster
 //! keeps its store, so a repeated run continues where an interrupted one has stopped.
 
+use std::fs;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
@@ -11,13 +12,13 @@ use crate::board::cluster::pki::roster::{Board, PEER_PORT, Roster};
 use crate::board::machine::folder;
 use crate::board::machine::paths::FOUNDING_SETTINGS;
 use crate::board::machine::service::Service;
-use crate::board::machine::store::{self, Aside, Store, Summary};
+use crate::board::machine::store::{Aside, Store, Summary};
 use crate::board::operation::{self, Invocation, Kind, Operation};
 use crate::board::remote::membership::{self, ClusterView, Quorum};
 use crate::board::remote::probe::{self, Probe, Target};
 use crate::board::remote::waiting::{self, Waiting};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
-use crate::error::Verdict;
+use crate::error::{Fault, Verdict};
 use crate::escape::shell_argument;
 use crate::pb::etcdserverpb::Member;
 use crate::terminal::{Plan, Question, Result, failure};
@@ -162,7 +163,11 @@ impl Rejoiner<'_> {
         folder::remove(Path::new(FOUNDING_SETTINGS))?;
         found.quorum.admit(self.roster, &Board { replaces: vec![self.board.name.clone()], ..self.board.clone() })?;
         self.service.move_store_aside(Aside::Old)?;
-        store::discard_staging(config)?;
+        // The server refuses to start on the temporary files of an interrupted restore.
+        let staging = config.dirs().staging();
+        if staging.exists() {
+            fs::remove_dir_all(&staging).map_err(|error| Fault::io("remove", &staging, &error))?;
+        }
         Ok(found)
     }
 
