@@ -2,7 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-use crate::board::backup::Resumption;
+use crate::backup::Destination;
+use crate::board::backup::{Resumption, installed_destination};
 use crate::board::k3s::model::snapshots::RETENTION;
 use crate::board::k3s::model::{Settings, Snapshots};
 use crate::board::machine::service::{Restart, Service};
@@ -24,6 +25,7 @@ pub fn assume(settings: &Settings) -> Result<()> {
 /// Sends the backups to the place of k3s's snapshots, unless the owner has chosen one. After a failure, the status warns.
 pub fn take_over_snapshots(settings: &Settings) -> Result<()> {
     let Snapshots { destination, bucket_retention, .. } = Snapshots::of(settings);
+    let place = destination.as_ref().map(ToString::to_string);
     let mut service = Service::inspect()?;
     if service.has_default_backups()
         && let Some(destination) = destination
@@ -31,9 +33,9 @@ pub fn take_over_snapshots(settings: &Settings) -> Result<()> {
         Resumption::after_snapshots(&service, destination).apply(&service);
         service.reread()?;
     }
-    if service.variable("ETCD_BACKUP_URL").is_some()
-        && let Some(count) = bucket_retention
-    {
+    let is_taken_over =
+        matches!(installed_destination(&service), Some(own @ Destination::Bucket(_)) if Some(own.to_string()) == place);
+    if is_taken_over && let Some(count) = bucket_retention.filter(|count| service.variable(RETENTION) != Some(count)) {
         service.tuning.variables.insert(RETENTION.into(), count);
         service.tuning.write(&service)?;
         service.restart(Restart::IfSpare)?;
