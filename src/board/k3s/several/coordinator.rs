@@ -87,8 +87,8 @@ impl<'a> Coordinator<'a> {
     /// Merges the boards' reports into one plan.
     fn describe(&self, goal: Direction) -> Plan {
         if plan::is_deserted(&self.reports) {
-            let risks = vec!["the next k3s on these boards starts without the cluster in Bramble's store".into()];
-            return Plan { risks, ..Plan::new("No k3s server uses Bramble. Plan: turn it off, and move its stores aside.") };
+            let risks = vec!["the cluster in Bramble's store is given up, also for any server on another machine".into()];
+            return Plan { risks, ..Plan::new("No k3s server here uses Bramble. Plan: turn it off, and move its stores aside.") };
         }
         let mut plan = Plan { risks: vec!["Kubernetes's API is down meanwhile. Pods keep running".into()], ..Plan::default() };
         let is_new = self.reports.iter().all(|report| matches!(report.record.stage, Stage::Etcd | Stage::Bramble));
