@@ -116,7 +116,7 @@ soak-migrate: toolchain oracle oracle-kube
 	tests/oracle/build.sh etcd34 etcd35 etcd36 kine
 	$(SOAK) e2e::etcd_directory:: $(addprefix e2e::migrate::,soak:: export:: moving::) compat::kubernetes::switch::
 soak-setup: released oracle
-	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::cluster::setup::
+	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::cluster::setup:: e2e::operation::
 soak-health: released oracle
 	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::health::
 soak-tls: toolchain oracle
