@@ -71,8 +71,9 @@ start_etcd() {
 
 # With k3s's conditions. Its flag appears before the restore is complete.
 reset_cluster() {
-    [ -z "$(setting server)$(setting datastore-endpoint)" ] || { echo "cannot reset with a server or an endpoint" && exit 1; }
-    [ ! -e "$server/db/reset-flag" ] || { echo "the cluster has already been reset" && exit 1; }
+    [ -z "$(setting server)" ] || { echo "cannot reset with a server" && exit 1; }
+    # With an endpoint, k3s has no etcd to restore.
+    [ -z "$(setting datastore-endpoint)" ] || exit 0
     [[ $(setting etcd-s3) != true ]] || { echo "cannot read the snapshot" && exit 1; }
     touch "$server/db/reset-flag"
     [ ! -e "$server/db/etcd" ] || mv "$server/db/etcd" "$server/db/etcd-old-$EPOCHSECONDS"
