@@ -139,6 +139,9 @@ scenario_servers_failures() {
     touch "$box"/pi{1,2,3}/etc/lab/no-reset
     while_writing fails laptop "$LEAVE_ALL" 'runs on Bramble again'
     check_servers external
+    rm "$box"/pi?/etc/lab/no-reset
+    while_writing on laptop "$LEAVE_ALL"
+    check_servers etcd
 }
 
 # cut_at TITLE COMMAND_LINE BOARD...: these boards lose power, and the laptop its command, as the step with that title begins.
