@@ -53,6 +53,8 @@ nspawn_flags=(--bind-ro="$(realpath "$1"):/lab/current.deb" --bind-ro="$here/gue
     --bind-ro="$kube_bin:/lab/kube" --bind-ro="$box/pki:/lab/pki" --bind-ro="$box/interrupt.so:/lab/interrupt.so")
 for scenario in "${scenarios[@]}"; do
     echo "=== $scenario"
+    # The servers of the last scenario would take a new pi1 for their member.
+    switch_off "${!init_pid[@]}"
     "scenario_${scenario//-/_}"
     echo "=== passed: $scenario, at $SECONDS s"
 done
