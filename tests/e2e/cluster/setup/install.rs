@@ -85,7 +85,7 @@ fn system_lost_store_founds_no_second_cluster() {
     let Some(mut boards) = Boards::boot(1) else { return };
     boards.sh("bramble cluster init pi1").success();
     // The fifth call of systemctl is the start.
-    boards.on(1, "echo 5 >/run/interrupt").success();
+    boards.on(1, "echo 6 >/run/interrupt").success();
     assert_ne!(boards.install(1).code, Some(0));
     boards.install(1).success();
 
@@ -132,7 +132,7 @@ fn system_own_settings_are_kept() {
     // The server refuses this variable together with the generated restriction of host names.
     set("ETCD_PEER_CERT_ALLOWED_CN=pi1");
     // The fifth call of systemctl is the restart, after all files are written.
-    boards.on(1, "echo 5 >/run/interrupt").success();
+    boards.on(1, "echo 6 >/run/interrupt").success();
     assert_ne!(boards.install(1).code, Some(0));
     boards.on(1, "! grep ALLOWED_HOSTNAME /etc/bramble-cluster/bramble.env").success();
     assert!(boards.install(1).success().contains("Restarting the member for its new settings"));

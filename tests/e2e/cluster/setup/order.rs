@@ -60,7 +60,7 @@ fn system_data_founds_the_cluster_and_outlives_the_ca() {
     let members = boards.members(1);
     boards.sh("mv bramble-cluster lost; scp -r lost/pi1 pi1:").success();
     boards.sh("bramble cluster new-ca pi3 --ssh").failure(1, "add --yes");
-    boards.on(2, "echo 4 >/run/interrupt").success();
+    boards.on(2, "echo 5 >/run/interrupt").success();
     boards.sh("bramble cluster new-ca pi3 --ssh --yes").failure(1, "cannot install the folder of pi2");
     boards.sh("bramble cluster new-ca pi3 --ssh --yes").success();
     (1..=3).for_each(|number| assert_serves(&boards, number));

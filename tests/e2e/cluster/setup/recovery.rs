@@ -113,7 +113,7 @@ fn system_recovered_board_can_return_to_the_majority() {
     boards.on(1, "bramble cluster rejoin").failure(1, "First run `sudo bramble cluster recover`");
 
     // A request that an interrupted command has left is dropped if the quorum is back.
-    boards.on(1, "echo 4 >/run/interrupt; bramble cluster recover --yes || test -e /var/lib/bramble/member/recover").success();
+    boards.on(1, "echo 5 >/run/interrupt; bramble cluster recover --yes || test -e /var/lib/bramble/member/recover").success();
     boards.sh("ssh pi2 systemctl start bramble; ssh pi1 systemctl start bramble").success();
     put(&boards, 1, "old");
     assert_eq!(boards.voters(1), THREE);
