@@ -15,6 +15,8 @@ fn system_finished_restore_resumes_the_backups() {
 #[test]
 fn system_repeated_age_is_refused() {
     let Some(Interrupted { site, line }) = interrupt(&RESTORE_AT_AGE) else { return };
+    // Within one second, the age still names the same moment.
+    site.ok("sleep 1");
     site.refuses(RESTORE_AT_AGE.command, 1, &line);
     site.obey_status();
     site.assert_serves_all();
