@@ -14,7 +14,7 @@ pub struct Consent {
 /// The description of a change, to which the operator agrees before a command acts.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// What the command has found, and what it is going to do.
+    /// The results of the command's inspection, and its planned steps.
     pub lines: Vec<String>,
     /// The consequences to which the operator must agree, one clause each.
     pub risks: Vec<String>,

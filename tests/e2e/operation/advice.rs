@@ -1,4 +1,4 @@
-//! What the commands find out about k3s, and tell its owner.
+//! The commands' diagnosis of k3s, and their advice to its owner.
 
 use super::site::{BOARDS, Site};
 use super::start::Start;
