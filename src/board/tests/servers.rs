@@ -155,7 +155,7 @@ impl World {
                 self.part(at, |board| board.retired = board.etcd.take().or(board.retired))?;
                 self.enter(at, Stage::Retired, |_| {})
             }
-            Step::Install(founds) => {
+            Step::Install(founds, _) => {
                 let source = if *founds { &self.boards[at] } else { self.boards.iter().find(|board| board.is_enabled).unwrap() };
                 let store = Some(source.store.unwrap());
                 self.part(at, |board| *board = Board { store, is_installed: true, is_enabled: true, ..board.clone() })?;

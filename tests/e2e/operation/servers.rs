@@ -1,6 +1,6 @@
 //! `k3s switch --ssh` and `k3s leave --ssh` on servers that a playbook or their owner has changed.
 
-use super::site::BOARDS;
+use super::site::{BOARDS, Site};
 use super::start::{Start, install_on_etcd};
 use super::table::{LEAVE_ALL, SWITCH_ALL};
 
@@ -15,6 +15,44 @@ fn system_write_to_etcd_during_the_hold_is_kept() {
     site.on_all("systemctl stop k3s");
     site.prints(SWITCH_ALL, &["Converted"]);
     site.assert_has_reached("bramble");
+}
+
+/// Takes both boards by hand to the stage `installed`, with `pi1` as the founder.
+fn installed() -> Option<Site> {
+    let site = Start::Etcd.boot()?;
+    site.on_all("bramble k3s step prepare pi?");
+    site.on_all("bramble k3s step hold");
+    site.ok("bramble k3s step convert");
+    site.on_all("bramble k3s step retire");
+    site.on_all("bramble k3s step install");
+    Some(site)
+}
+
+#[test]
+fn system_write_to_bramble_during_the_hold_is_kept() {
+    let Some(mut site) = installed() else { return };
+    site.write();
+    site.on_all("systemctl stop bramble");
+    site.run_on(2, "bramble k3s step revert").failure(1, "stage is started");
+    site.prints(LEAVE_ALL, &["Restoring Bramble's data"]);
+    site.assert_has_reached("etcd");
+}
+
+/// Only the stopped store shows a deletion.
+#[test]
+fn system_deletion_during_the_hold_is_not_reverted() {
+    let Some(site) = installed() else { return };
+    site.ok("bramble del /registry/pods/0");
+    site.run_on(2, "bramble k3s step revert").failure(1, "may lack writes");
+    site.ok(LEAVE_ALL);
+    assert!(!site.eventually("./k3s keys").contains("/registry/pods/0"));
+}
+
+#[test]
+fn system_unused_cluster_is_reverted() {
+    let Some(site) = installed() else { return };
+    site.prints(LEAVE_ALL, &["Putting the old etcd back"]);
+    site.assert_has_reached("etcd");
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl Stage {
 pub struct LogEnd {
     pub term: u64,
     pub index: u64,
-    /// The revision and the hash of the keys there. Only Bramble's members have them.
+    /// The revision and the hash of the keys of Bramble's member. Until that is drained, they are its base revision and 0.
     pub contents: Option<(i64, u32)>,
     /// No client has written since the conversion.
     pub is_unchanged: bool,
@@ -127,6 +127,11 @@ impl Handover {
             _ => {}
         }
         Ok(Some(record))
+    }
+
+    /// The revision of Bramble's store up to which the old etcd has every write. Release 0.5.0 recorded it only on the founder.
+    pub fn base_revision(&self) -> Option<i64> {
+        self.converted.or_else(|| Some(self.log_end?.contents?.0))
     }
 
     /// The record of a board on which k3s may have used Bramble, without a step having started it.

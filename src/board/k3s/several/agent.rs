@@ -39,12 +39,12 @@ fn take_by_hand(name: &str, argument: Option<&str>, timeout: Duration, operation
             check_can_prepare(Path::new(dir))?;
             Step::Prepare(folder_files(Path::new(dir)).map_err(failure)?)
         }
-        ("install", None) => Step::Install(record.converted.is_some()),
+        ("install", None) => Step::Install(record.converted.is_some(), record.converted),
         ("drain", None) => Step::Drain(None),
         ("join", Some(server)) => Step::Join(server.to_owned()),
         // Only a coordinator can tell that no server has written.
         ("revert", None) if record.has_served && record.stage != Stage::Reverting => {
-            return Err(failure("the old etcd may lack writes").remedy("Return with `bramble k3s leave --ssh`"));
+            return Err(leave::outdated_etcd());
         }
         (_, None) => serde_json::from_value(name.into()).map_err(|_| unknown())?,
         (_, Some(_)) => return Err(unknown()),
@@ -143,7 +143,7 @@ fn take(step: &Step, timeout: Duration, operation: &Operation) -> Result<Handove
         Step::Hold => enter::hold(record),
         Step::Convert => enter::convert(record),
         Step::Retire => enter::retire(record),
-        Step::Install(founds) => enter::install(record, *founds, operation),
+        Step::Install(founds, converted) => enter::install(record, *founds, *converted, operation),
         Step::Start => enter::start(record, timeout),
         Step::Finish => enter::finish(),
         Step::Pause => leave::pause(record),

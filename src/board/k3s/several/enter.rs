@@ -147,12 +147,16 @@ pub fn retire(record: &mut Handover) -> Result<()> {
 }
 
 /// Installs the folder. `--new-cluster` is safe only on the converted store, so that must still be there.
-pub fn install(record: &mut Handover, founds: bool, operation: &Operation) -> Result<()> {
+///
+/// Records the store's base revision: `converted`, or without a coordinator the revision at which this board has joined.
+pub fn install(record: &mut Handover, founds: bool, converted: Option<i64>, operation: &Operation) -> Result<()> {
     if founds && !Service::inspect()?.config.dirs().member.exists() {
         return Err(failure("the converted store is missing"));
     }
     let options = install::InstallArgs { new_cluster: founds, no_wait: false, remove: Vec::new(), yes: !founds };
     install::install(&staged_folder(), &options, operation)?;
+    let base = converted.map_or_else(|| Service::inspect()?.start_for_revision(), Ok)?;
+    record.log_end.get_or_insert_default().contents = Some((base, 0));
     record.enter(Stage::Installed)
 }
 
@@ -161,7 +165,7 @@ pub fn start(record: &mut Handover, timeout: Duration) -> Result<()> {
     let service = Service::inspect()?;
     let k3s = Installation::read()?;
     service.enable()?;
-    let revision = service.start_and_ask(&|| service.local_status())?.header.unwrap_or_default().revision;
+    let revision = service.start_for_revision()?;
     let is_server = matches!(k3s.role, Role::Server(_));
     if is_server && (k3s.datastore(&service) != Datastore::Bramble || !matches!(facts::ask_for_bootstrap(&service), Ok(Some(_))))
     {

@@ -17,6 +17,7 @@ use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::plan::{self, Own, Switch, board_of};
 use crate::board::k3s::single::proposal::Proposal;
 use crate::board::machine::service::Service;
+use crate::board::machine::store::open_stopped;
 use crate::board::remote::membership::{REQUEST_TIMEOUT, describe, is_listening, resolve};
 use crate::board::remote::probe;
 use crate::config::{Tls, Url};
@@ -24,7 +25,7 @@ use crate::data_dir::DataDir;
 use crate::go::format_bytes;
 use crate::host::crc32c::crc32c;
 use crate::host::free_bytes;
-use crate::migrate::EtcdMember;
+use crate::migrate::{EtcdMember, has_writes_after};
 use crate::pb::etcdserverpb::{Member, MemberListRequest, RangeRequest, StatusRequest};
 use crate::server::BOOTSTRAP;
 use crate::terminal::{Result, failure};
@@ -54,9 +55,7 @@ pub fn verified_record() -> Result<Handover> {
     let mut record = record()?;
     match record.stage {
         Stage::Held | Stage::Converted if lock_held_etcd(&record).is_err() => record.stage = Stage::Prepared,
-        Stage::Installed if !record.has_served && record.converted.is_some_and(has_keys_after) => {
-            record = record.into_started();
-        }
+        Stage::Installed if !record.has_served && shows_writes(&record) => record = record.into_started(),
         // k3s removes this flag at its first start after the restore.
         Stage::Restored if !Installation::read()?.settings.server_dir().join("db/reset-flag").exists() => {
             record.stage = Stage::Releasing;
@@ -78,8 +77,22 @@ pub fn lock_held_etcd(record: &Handover) -> Result<Option<EtcdMember>> {
     }
 }
 
-fn has_keys_after(revision: i64) -> bool {
-    Service::inspect().is_ok_and(|service| !facts::written_after(&service, "/", revision).is_empty())
+/// Whether the store is known to have writes after its base revision. This misses a deletion in a running store, and any write in
+/// one that does not respond, so `revert` stops the service and checks again.
+fn shows_writes(record: &Handover) -> bool {
+    let (Some(base), Ok(service)) = (record.base_revision(), Service::inspect()) else { return false };
+    if service.found.is_stopped() {
+        return stopped_store_has_writes(&service, base) == Ok(true);
+    }
+    !facts::written_after(&service, "/", base).is_empty()
+}
+
+/// Whether the stopped service's store has writes after `base`. A lost store has none to keep, and must not block the way back.
+pub fn stopped_store_has_writes(service: &Service, base: i64) -> Result<bool> {
+    match open_stopped(&service.config).and_then(|mut member| has_writes_after(&mut member.verify()?, base)) {
+        Err(fault) if fault.is_corruption() || fault.is_from_disk() || !service.config.dirs().member.exists() => Ok(false),
+        result => Ok(result?),
+    }
 }
 
 /// Like [`report`], for boards as the command line names them.

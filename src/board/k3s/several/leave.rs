@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::enter::Scratch;
-use super::inspect::join_file;
+use super::inspect::{join_file, stopped_store_has_writes};
 use crate::board::k3s::model::{Datastore, Handover, Installation, LogEnd, Origin, Role, Settings, Stage, handover};
 use crate::board::k3s::single::facts::Node;
 use crate::board::k3s::single::rollback::rename;
@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::migrate::has_writes_after;
 use crate::pending_file::parent;
-use crate::terminal::{Result, failure};
+use crate::terminal::{CommandError, Result, failure};
 
 /// Holds k3s down.
 pub fn pause(record: &mut Handover) -> Result<()> {
@@ -145,8 +145,23 @@ fn clear_datastore(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// Makes k3s select its old member of etcd.
+/// The refusal to revert a board on which a client may have used Bramble.
+pub fn outdated_etcd() -> CommandError {
+    failure("the old etcd may lack writes").remedy("Return with `bramble k3s leave --ssh`")
+}
+
+/// Makes k3s select its old member of etcd, unless a client has written to Bramble in spite of the hold.
 pub fn revert(record: &mut Handover) -> Result<()> {
+    if let (Stage::Installed, Some(base)) = (record.stage, record.base_revision()) {
+        let service = Service::inspect_directories()?;
+        service.stop()?;
+        if stopped_store_has_writes(&service, base).inspect_err(|_| service.undo_stop())? {
+            service.undo_stop();
+            record.has_served = true;
+            record.enter(Stage::Started)?;
+            return Err(outdated_etcd());
+        }
+    }
     record.enter(Stage::Reverting)?;
     let service = turn_off()?;
     if let Some(kept) = record.etcd_member.as_ref().filter(|kept| DataDir::of_member(kept).wal.exists()) {

@@ -139,15 +139,16 @@ impl Boards<'_> {
         }
         let source = self.most_advanced();
         let record = &self.0[source].record;
+        let join = Step::Install(false, record.converted);
         Ok(match record.stage {
             Stage::Held => Some((Step::Convert, vec![source])),
             _ if self.any(Step::Retire.stages()) => self.round(Step::Retire),
             Stage::Retired if record.converted.is_none() => {
                 return Err("the most advanced member was retired, but not converted".into());
             }
-            Stage::Retired => Some((Step::Install(true), vec![source])),
+            Stage::Retired => Some((Step::Install(true, record.converted), vec![source])),
             // Raft adds one member at a time, and a backup's new destination restarts one.
-            _ => self.first(Step::Install(false)).or_else(|| self.round(Step::Start)).or_else(|| self.first(Step::Finish)),
+            _ => self.first(join).or_else(|| self.round(Step::Start)).or_else(|| self.first(Step::Finish)),
         })
     }
 
@@ -159,7 +160,9 @@ impl Boards<'_> {
             return Ok(self.complete_etcd());
         }
         if is_returning(self.0) || self.can_revert() {
-            return Ok(self.round(Step::Revert).or_else(|| self.round(Step::Release)));
+            // Bramble's members go first, because they refuse if they find a write, and a board that has reverted cannot turn around.
+            let members = self.any(&[Stage::Installed]).then(|| (Step::Revert, self.at(&[Stage::Installed])));
+            return Ok(members.or_else(|| self.round(Step::Revert)).or_else(|| self.round(Step::Release)));
         }
         if self.any(&[Stage::Retired]) {
             return Err("k3s has used Bramble before all boards have joined it, so the switch must be completed first".into());

@@ -214,7 +214,7 @@ fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<()> {
 fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<()> {
     let service = &node.service;
     service.enable()?;
-    let revision = service.start_and_ask(&|| service.local_status())?.header.unwrap_or_default().revision;
+    let revision = service.start_for_revision()?;
     match (node.facts.is_installed(), record) {
         (false, None) => println_lossy!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
         (false, Some(record)) => {

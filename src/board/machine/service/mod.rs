@@ -160,6 +160,11 @@ impl Service {
         self.start_and_ask(&|| Ok(()))
     }
 
+    /// Like [`Service::start`], and returns the store's revision.
+    pub fn start_for_revision(&self) -> Result<i64> {
+        Ok(self.start_and_ask(&|| self.local_status())?.header.unwrap_or_default().revision)
+    }
+
     /// Starts the service, and waits until it is ready and `ask` succeeds. Fails if the server exits.
     pub fn start_and_ask<T>(&self, ask: &dyn Fn() -> Result<T, String>) -> Result<T> {
         let was_running = self.is_running();
