@@ -4,6 +4,9 @@ use std::io::{IsTerminal as _, stdin};
 
 use super::{Result, failure};
 
+/// The usual remedy if a question finds no terminal.
+pub const ADD_YES: &str = "To go ahead, add --yes";
+
 /// The flags that decide whether a command carries out its plan.
 #[derive(Clone, Copy)]
 pub struct Consent {
@@ -31,8 +34,8 @@ pub enum Question {
     IfAttended,
     /// This question is asked, unless `--yes` has answered it.
     Always(String),
-    /// This question is asked in spite of `--yes`, because the caller has found this flag to be missing.
-    ForFlag(&'static str, &'static str),
+    /// This question is asked in spite of `--yes`. The sentence after it is the remedy for a script.
+    DespiteYes(&'static str, &'static str),
 }
 
 impl Plan {
@@ -66,7 +69,7 @@ impl Consent {
             Question::IfRisky => confirm("Go ahead?", self.yes || plan.risks.is_empty())?,
             Question::IfAttended => confirm("Go ahead?", !self.can_ask())?,
             Question::Always(question) => confirm(question, self.yes)?,
-            Question::ForFlag(question, flag) => confirm_unless_flag(question, flag)?,
+            Question::DespiteYes(question, remedy) => confirm_on_terminal(question, remedy)?,
         }
         Ok(!self.dry_run)
     }
@@ -90,15 +93,13 @@ pub fn choose(count: usize) -> Result<usize> {
 
 /// Asks `question` on the terminal, unless `yes` has answered it. Fails unless the answer is yes.
 fn confirm(question: &str, yes: bool) -> Result<()> {
-    if yes { Ok(()) } else { confirm_unless_flag(question, "--yes") }
+    if yes { Ok(()) } else { confirm_on_terminal(question, ADD_YES) }
 }
 
-/// Asks `question` on the terminal, and fails unless the answer is yes. Without a terminal, the error recommends `flag`.
-fn confirm_unless_flag(question: &str, flag: &str) -> Result<()> {
+/// Asks `question` on the terminal, and fails unless the answer is yes. Without a terminal, the error names `remedy`.
+fn confirm_on_terminal(question: &str, remedy: &str) -> Result<()> {
     if !stdin().is_terminal() {
-        return Err(failure("there is no terminal on which to confirm this")
-            .unchanged()
-            .remedy(format!("To go ahead, add {flag}")));
+        return Err(failure("there is no terminal on which to confirm this").unchanged().remedy(remedy));
     }
     match ask(&format!("{question} [y/N] "))?.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),

@@ -75,7 +75,7 @@ impl World {
         let report = |at: usize| {
             let has_reached = Some(if self.boards[at].etcd.is_some() { Direction::Leave } else { Direction::Switch });
             let server = Some(Server { has_joined: at != 1, has_reached, ..Server::default() });
-            Report::new(self.record(at), server)
+            Report { record: self.record(at), server, ..Report::default() }
         };
         (0..self.boards.len()).map(report).collect()
     }

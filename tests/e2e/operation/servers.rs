@@ -64,7 +64,12 @@ fn system_leave_cleans_up_after_uninstalled_servers() {
     site.ok("bramble del /registry/masterleases/ --prefix");
     let problems = site.problems(1);
     assert!(problems.iter().any(|finding| finding.id.starts_with("k3s-")), "{problems:?}");
-    site.ok("bramble k3s leave --ssh --yes");
+    // A stopped store cannot tell whether a server on another machine uses it.
+    site.on_all("systemctl stop bramble");
+    site.refuses(LEAVE_ALL, 1, "systemctl start bramble");
+    site.on_all("systemctl start --no-block bramble");
+    site.eventually("bramble put a 1");
+    site.eventually("bramble k3s leave --ssh --yes");
     site.on_all("test ! -e /etc/bramble-cluster; test -e /run/service/disabled; test -d /var/lib/bramble.old-1");
 
     install_on_etcd(&site);

@@ -31,7 +31,7 @@ use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::config::{Tls, lossless};
 use crate::escape::shell_argument;
 use crate::pb::etcdserverpb::ResponseHeader;
-use crate::terminal::{CommandError, Question, Result, failure, misuse};
+use crate::terminal::{ADD_YES, CommandError, Question, Result, failure, misuse};
 
 /// The flags of the command.
 pub struct InstallArgs {
@@ -101,8 +101,10 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
         plan.say(format!("Warning: {LOW_WEAR_ENDS}."));
     }
     plan.question = match &decision.1 {
-        Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => Question::ForFlag("Found a new cluster?", "--new-cluster"),
-        Some(Doubt::GiveUp(_)) if !options.yes => Question::ForFlag("Give up this board's store?", "--yes"),
+        Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => {
+            Question::DespiteYes("Found a new cluster?", "To go ahead, add --new-cluster")
+        }
+        Some(Doubt::GiveUp(_)) if !options.yes => Question::DespiteYes("Give up this board's store?", ADD_YES),
         Some(Doubt::GiveUp(_)) | None => Question::IfRisky,
     };
     match (operation.agree(&plan), &decision.1) {

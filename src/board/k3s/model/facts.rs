@@ -266,7 +266,8 @@ fn list(service: &Service, prefix: &str, options: RangeRequest) -> Result<RangeR
     client.call_blocking(&prefix_request(prefix, options), REQUEST_TIMEOUT).map_err(describe)
 }
 
-fn count(service: &Service, prefix: &str) -> Result<i64, String> {
+/// The number of keys with `prefix` in the running service's store.
+pub fn count(service: &Service, prefix: &str) -> Result<i64, String> {
     Ok(list(service, prefix, RangeRequest { count_only: true, ..RangeRequest::default() })?.count)
 }
 

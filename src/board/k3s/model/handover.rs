@@ -14,10 +14,11 @@ use crate::terminal::{Result, failure};
 const FORMAT_VERSION: u32 = 1;
 
 /// How far a board has come. `docs/internals/administration.md` has the diagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
     /// k3s has its embedded etcd, and there is no record.
+    #[default]
     Etcd,
     /// The board has its folder.
     Prepared,
@@ -79,7 +80,7 @@ impl LogEnd {
 }
 
 /// The record.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
     version: u32,
     pub command: Direction,
@@ -102,17 +103,7 @@ impl Handover {
     pub fn new(command: Direction, boards: Vec<String>) -> Handover {
         let has_served = command == Direction::Leave;
         let stage = if has_served { Stage::Bramble } else { Stage::Etcd };
-        Handover {
-            version: FORMAT_VERSION,
-            command,
-            boards,
-            stage,
-            ca: 0,
-            log_end: None,
-            etcd_member: None,
-            converted: None,
-            has_served,
-        }
+        Handover { version: FORMAT_VERSION, command, boards, stage, has_served, ..Handover::default() }
     }
 
     /// Reads the record, if there is one. If the owner has lifted the hold, the recorded end of the log is void.

@@ -12,9 +12,10 @@ use crate::terminal::{Result, failure};
 const FORMAT_VERSION: u32 = 1;
 
 /// One of the two commands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
+    #[default]
     Switch,
     Leave,
 }

@@ -14,7 +14,7 @@ use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::k3s::model::{Direction, Handover, Stage};
 use crate::board::machine::folder::INSTALLED;
 use crate::board::remote::ssh::folder_files;
-use crate::terminal::{CommandError, Plan, Result, failure, misuse};
+use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 
 /// One run of a command.
 struct Coordinator<'a> {
@@ -87,8 +87,14 @@ impl<'a> Coordinator<'a> {
     /// Merges the boards' reports into one plan.
     fn describe(&self, goal: Direction) -> Plan {
         if plan::is_deserted(&self.reports) {
-            let risks = vec!["the cluster in Bramble's store is given up, also for any server on another machine".into()];
-            return Plan { risks, ..Plan::new("No k3s server here uses Bramble. Plan: turn it off, and move its stores aside.") };
+            let mut plan = Plan::new("No k3s server here uses Bramble. Plan: turn it off, and move its stores aside.");
+            plan.risks.push("the cluster in Bramble's store is given up, also for any server on another machine".into());
+            if self.reports.iter().any(|report| report.is_silent) {
+                plan.risks.push("Bramble does not respond on every board, so such a server cannot be ruled out".into());
+                let remedy = "Run this on a terminal, or first run `sudo systemctl start bramble` on each board";
+                plan.question = Question::DespiteYes("Give up the cluster?", remedy);
+            }
+            return plan;
         }
         let mut plan = Plan { risks: vec!["Kubernetes's API is down meanwhile. Pods keep running".into()], ..Plan::default() };
         let is_new = self.reports.iter().all(|report| matches!(report.record.stage, Stage::Etcd | Stage::Bramble));

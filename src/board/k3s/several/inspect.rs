@@ -110,7 +110,7 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
     let k3s = Installation::read()?;
     let server = matches!(k3s.role, Role::Server(_)).then(|| describe_server(&k3s, boards, this)).transpose()?;
     let is_led_elsewhere = server.as_ref().is_some_and(|server| server.follows.is_none());
-    let mut report = Report::new(verified_record()?, server);
+    let mut report = Report { record: verified_record()?, server, ..Report::default() };
     let foreign_server = if is_led_elsewhere { fixed_server(&k3s.settings) } else { None };
     if let Some(url) = foreign_server {
         report.risks.push(format!(
@@ -194,6 +194,7 @@ fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report
 fn check_leave(node: &Node, foreign_server: Option<&str>, report: &mut Report) -> Result<()> {
     let Installation { settings, drop_in, .. } = &node.k3s;
     report.is_deserted = node.facts.has_deserted_store();
+    report.is_silent = report.is_deserted && facts::count(&node.service, API_SERVERS) != Ok(0);
     let is_dead = |url: &&str| Url::parse(url.trim_end_matches('/')).is_ok_and(|url| is_listening(&url.host) != Ok(true));
     if let Some(url) = foreign_server.filter(is_dead) {
         return Err(

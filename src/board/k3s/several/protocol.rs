@@ -110,7 +110,7 @@ pub enum AgentRequest {
 }
 
 /// A board before the command.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     pub record: Handover,
     /// `None` if the board is only a member of Bramble's cluster.
@@ -119,18 +119,13 @@ pub struct Report {
     pub membership: Option<Membership>,
     /// Why the board cannot leave that stage.
     pub obstacle: Option<CommandError>,
-    /// At [`Stage::Bramble`]: the store holds a cluster of k3s, which has been uninstalled here, and no API server uses it.
+    /// At [`Stage::Bramble`]: the store holds a cluster of k3s, which has been uninstalled here, and no API server is known to use it.
     pub is_deserted: bool,
+    /// The deserted store does not respond, so a server on another machine may be waiting for it.
+    pub is_silent: bool,
     /// Sentences for the plan.
     pub details: Vec<String>,
     pub risks: Vec<String>,
-}
-
-impl Report {
-    /// The report of a board that has not been checked yet.
-    pub fn new(record: Handover, server: Option<Server>) -> Report {
-        Report { record, server, membership: None, obstacle: None, is_deserted: false, details: Vec::new(), risks: Vec::new() }
-    }
 }
 
 /// The settings of a k3s server that the plan depends on.
