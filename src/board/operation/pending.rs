@@ -51,15 +51,22 @@ fn read_one(kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
     let moved_to = empty.and_then(|dirs| fs::read_link(dirs.moved_link()).ok());
     let (progress, line) = match (kind, moved_to) {
         (Kind::Disk, Some(target)) => (Progress::Moved, format!("sudo bramble disk {}", shell_word(&target))),
-        (Kind::Restore, _) if Path::new(RESTORE_UNFINISHED).exists() => {
-            let line = fs::read_to_string(RESTORE_COMMAND).unwrap_or_else(|_| "sudo bramble restore".into());
-            // A store that is in place may have had writes since the owner has agreed.
-            (Progress::Restoring, if empty.is_some() { line } else { line.trim_end_matches(" --yes").into() })
-        }
+        (Kind::Restore, _) if unfinished_restore().is_some() => (Progress::Restoring, restore_line(empty.is_some())),
         (Kind::Backup, _) if note.is_none() && is_on_trial() => (Progress::Begun(kind), "sudo bramble backup".into()),
         _ => (Progress::Begun(kind), note?),
     };
     Some(Pending { progress, line })
+}
+
+/// The source and the selection of an unfinished restore. They are empty if the record is damaged.
+pub fn unfinished_restore() -> Option<String> {
+    Path::new(RESTORE_UNFINISHED).exists().then(|| fs::read_to_string(RESTORE_UNFINISHED).unwrap_or_default())
+}
+
+/// The command line of the last restore. Its `--yes` must not be kept for a store that may have had writes since.
+pub fn restore_line(keeps_yes: bool) -> String {
+    let line = fs::read_to_string(RESTORE_COMMAND).unwrap_or_else(|_| "sudo bramble restore".into());
+    if keeps_yes { line } else { line.trim_end_matches(" --yes").into() }
 }
 
 /// Whether an interrupted run has left trial settings for the backups.

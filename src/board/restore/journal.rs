@@ -16,6 +16,7 @@ use super::arguments::RestoreArgs;
 use crate::backup::{BackupFile, Source};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{RESTORE_BACKUP, RESTORE_COMMAND, RESTORE_DIR, RESTORE_REVISION, RESTORE_UNFINISHED, SALVAGE};
+use crate::board::operation::pending::unfinished_restore;
 use crate::pending_file::sync_dir;
 use crate::server::DatedRevision;
 use crate::terminal::Result;
@@ -28,15 +29,15 @@ pub struct LastRestore {
 }
 
 impl LastRestore {
-    /// Reads the record. A damaged one counts as none, because the card may be failing.
+    /// Reads the record. A damaged revision counts as none, because the card may be failing.
     pub fn read() -> LastRestore {
         let last = DatedRevision::read(Path::new(RESTORE_REVISION));
-        LastRestore { last: last.unwrap_or_default(), unfinished: last.and(fs::read_to_string(RESTORE_UNFINISHED).ok()) }
+        LastRestore { last: last.unwrap_or_default(), unfinished: unfinished_restore() }
     }
 
     /// Whether a store at `revision` is the result of the interrupted restore. After a reboot, it may hold new writes.
     pub fn has_restored(&self, revision: i64) -> bool {
-        self.is_unfinished() && revision >= self.last.revision
+        self.is_unfinished() && (1..=revision).contains(&self.last.revision)
     }
 
     /// Whether the interrupted restore had the same `source`, and the same words for the state.
@@ -61,11 +62,6 @@ pub fn begin(source: &Source, request: &RestoreArgs, file: Option<&BackupFile>, 
     folder::write(Path::new(RESTORE_BACKUP), file.map_or("", |file| &file.name))?;
     folder::write(Path::new(RESTORE_COMMAND), &(request.command() + if request.invocation.consent.yes { " --yes" } else { "" }))?;
     folder::write(Path::new(RESTORE_UNFINISHED), &label(source, request))
-}
-
-/// The command line of the last restore, without `--yes`.
-pub fn last_command() -> String {
-    fs::read_to_string(RESTORE_COMMAND).unwrap_or_default().trim_end_matches(" --yes").to_owned()
 }
 
 /// The scheduled backup that the last restore has chosen.

@@ -33,7 +33,7 @@ use std::fs;
 use super::backup::Resumption;
 use super::k3s::model::report;
 use super::machine::service::Service;
-use super::operation::{self, Kind, Operation};
+use super::operation::{self, Kind, Operation, pending};
 use crate::backup::{At, BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
@@ -78,14 +78,14 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         true => Resumption::Settled,
         false => Resumption::plan(service, source.destination().zip(file), reader.identities.recipients()),
     };
-    let is_same = journal.is_unfinished() && request.command() == journal::last_command();
+    let is_same = journal.is_unfinished() && request.command() == pending::restore_line(false);
     let is_unfinished = journal.is_unfinished() || operation.is_resumed;
     let is_repeated = is_same || journal.resembles(&source, request);
     match &present {
         Present::Intact(store) if is_repeated && journal.has_restored(store.revision) => {
             // An age names a later moment now, and the owner may mean either.
             if !is_same && matches!(request.moment(), Some(At::Time(_))) {
-                let remedy = format!("First continue it with: {}", journal::last_command());
+                let remedy = format!("First continue it with: {}", pending::restore_line(false));
                 return Err(failure("an earlier restore with the same --at has not finished").remedy(remedy));
             }
             let plan =
