@@ -4,6 +4,8 @@ use std::io::{IsTerminal as _, stdin};
 
 use super::{Result, failure};
 
+/// The last line of a dry run.
+pub const DRY_RUN: &str = "Dry run: nothing was changed.";
 /// The usual remedy if a question finds no terminal.
 pub const ADD_YES: &str = "To go ahead, add --yes";
 
@@ -65,7 +67,7 @@ impl Consent {
     pub fn agree(self, plan: &Plan) -> Result<bool> {
         plan.print();
         match &plan.question {
-            _ if self.dry_run => println_lossy!("Dry run: nothing was changed."),
+            _ if self.dry_run => println_lossy!("{DRY_RUN}"),
             Question::IfRisky => confirm("Go ahead?", self.yes || plan.risks.is_empty())?,
             Question::IfAttended => confirm("Go ahead?", !self.can_ask())?,
             Question::Always(question) => confirm(question, self.yes)?,

@@ -26,7 +26,7 @@ use crate::client::{Address, Endpoint};
 use crate::config::lossless;
 use crate::escape::{shell_argument, shell_word};
 use crate::net::local::is_local;
-use crate::terminal::{CommandError, Consent, Plan, Result, failure, misuse};
+use crate::terminal::{CommandError, Consent, DRY_RUN, Plan, Result, failure, misuse};
 
 pub use admission::Kind;
 
@@ -48,6 +48,7 @@ pub struct Operation {
     pub is_resumed: bool,
     /// The path and the text of the command's note.
     note: Option<(PathBuf, String)>,
+    /// Whether a plan has been agreed to or, in a dry run, printed.
     has_begun: Cell<bool>,
 }
 
@@ -74,6 +75,9 @@ pub fn run<T>(
     };
     let result = command(&operation);
     let has_begun = operation.has_begun.get();
+    if operation.consent.dry_run && has_begun && result.is_ok() {
+        println_lossy!("{DRY_RUN}");
+    }
     if operation.consent.dry_run || result.is_err() && !has_begun {
         return result.map_err(CommandError::unchanged);
     }
@@ -92,10 +96,14 @@ impl Operation {
     ///
     /// A command must change nothing before this has returned true, because every earlier error says so.
     pub fn agree(&self, plan: &Plan) -> Result<bool> {
-        let is_agreed = self.consent.agree(plan);
-        if !is_agreed.map_err(|error| if self.has_begun.get() { error.outcome("The steps above were taken") } else { error })? {
+        if self.consent.dry_run {
+            // A command may have several plans, so `run` prints the closing line.
+            plan.print();
+            self.has_begun.set(true);
             return Ok(false);
         }
+        let answer = self.consent.agree(plan);
+        answer.map_err(|error| if self.has_begun.get() { error.outcome("The steps above were taken") } else { error })?;
         self.has_begun.set(true);
         if let Some((path, line)) = &self.note {
             // A full card must not keep the owner from moving the store or its backups off it.

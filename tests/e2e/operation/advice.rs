@@ -1,8 +1,9 @@
 //! The commands' diagnosis of k3s, and their advice to its owner.
 
+use super::interrupted::interrupt;
 use super::site::{BOARDS, Site};
 use super::start::Start;
-use super::table::{SWITCH, SWITCH_ALL};
+use super::table::{BACKUP, BACKUP_ON_TRIAL, SWITCH, SWITCH_ALL};
 
 #[test]
 fn system_joining_server_is_sent_to_cluster_add() {
@@ -59,4 +60,10 @@ fn system_restore_shows_the_true_revision_with_low_wear() {
     site.ok(&format!("{SWITCH} --low-wear; systemctl stop k3s"));
     let revision = site.ok("bramble put a 1 -w fields | sed -n 's/^.Revision. : //p'");
     site.prints("bramble restore saved.db --dry-run | grep 'Present store'", &[&format!("at revision {revision}")]);
+}
+
+#[test]
+fn system_dry_run_with_two_plans_ends_once() {
+    let Some(state) = interrupt(&BACKUP_ON_TRIAL) else { return };
+    assert_eq!(state.site.ok(&format!("{BACKUP} --dry-run")).matches("Dry run").count(), 1);
 }
