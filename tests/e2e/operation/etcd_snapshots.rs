@@ -68,6 +68,7 @@ fn system_bucket_that_was_down_is_reported_and_tried_again() {
     assert!(reports_ended_backups(&site));
     assert_eq!(site.ok(RETENTION), "3\n");
 
+    site.run(SWITCH).failure(1, "stay on this card");
     let listener = TcpListener::bind((HOST, 9000)).unwrap();
     thread::spawn(move || {
         let mut objects = BTreeMap::new();

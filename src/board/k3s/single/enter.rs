@@ -55,6 +55,9 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
             && operation.agree(&retry)?
         {
             etcd_duties::take_over_snapshots(&node.k3s.settings)?;
+            if Service::inspect()?.has_default_backups() {
+                return Err(failure("the backups stay on this card").remedy("Remove the cause above, and run this again"));
+            }
         }
         if request.choice == Some(Choice::Fresh) && node.facts.is_installed() {
             println_lossy!("To start afresh, uninstall k3s first.");
