@@ -40,7 +40,16 @@ pub type ParseError = (usize, String);
 /// Parses the first document, which may be empty. Also returns whether more content follows, which
 /// etcd ignores even if it is not valid YAML.
 pub fn parse(text: &str) -> Result<(Node, bool), ParseError> {
-    let mut reader = Reader { events: Parser::new_from_str(text), anchors: BTreeMap::new(), copied: 0 };
+    parse_with(text, plain)
+}
+
+/// Like [`parse`], for a reader that does not know its values' types. It takes an unquoted `yes` or `off` for a boolean too.
+pub(crate) fn parse_version_1_1(text: &str) -> Result<(Node, bool), ParseError> {
+    parse_with(text, |word| plain(boolean(word).as_deref().unwrap_or(word)))
+}
+
+fn parse_with(text: &str, resolve: fn(&str) -> Node) -> Result<(Node, bool), ParseError> {
+    let mut reader = Reader { events: Parser::new_from_str(text), resolve, anchors: BTreeMap::new(), copied: 0 };
     let first = reader.document()?.unwrap_or(Node::Null);
     loop {
         match reader.document() {
@@ -63,6 +72,8 @@ pub(crate) fn boolean(word: &str) -> Option<String> {
 
 struct Reader<'a> {
     events: Parser<'a, StrInput<'a>>,
+    /// Gives an unquoted scalar its type.
+    resolve: fn(&str) -> Node,
     /// The anchored nodes, by anchor id.
     anchors: BTreeMap<usize, Node>,
     copied: usize,
@@ -99,7 +110,7 @@ impl<'a> Reader<'a> {
                     Some(tag) if tag.is_yaml_core_schema() => !tag.is_yaml_core_schema_tag("str"),
                     _ => style == ScalarStyle::Plain,
                 };
-                (if is_plain { plain(&text) } else { Node::Text(text.into_owned()) }, anchor)
+                (if is_plain { (self.resolve)(&text) } else { Node::Text(text.into_owned()) }, anchor)
             }
             Event::SequenceStart(_, anchor, _) => (Node::List(self.items()?), anchor),
             Event::MappingStart(_, anchor, _) => (Node::Map(self.entries()?), anchor),

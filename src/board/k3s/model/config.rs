@@ -210,7 +210,8 @@ fn list_drop_ins(dir: &Path) -> Result<Vec<PathBuf>, Fault> {
 fn read_file(path: &Path, origin: &Origin) -> Result<Vec<Assignment>> {
     let text = folder::read_if_exists(path)?.unwrap_or_default();
     let invalid = |line: usize, why: &str| failure(format!("cannot read {}, line {line}: {why}", path.display()));
-    let entries = match yaml::parse(text.trim_start_matches('\u{feff}')).map_err(|(line, why)| invalid(line, &why))?.0 {
+    let parsed = yaml::parse_version_1_1(text.trim_start_matches('\u{feff}'));
+    let entries = match parsed.map_err(|(line, why)| invalid(line, &why))?.0 {
         Node::Map(entries) => entries,
         Node::Null => Vec::new(),
         _ => return Err(invalid(1, "expected lines of the form `name: value`")),
@@ -231,7 +232,7 @@ fn read_file(path: &Path, origin: &Origin) -> Result<Vec<Assignment>> {
 
 fn scalar_text(node: Node) -> Option<String> {
     match node {
-        Node::Text(text) => Some(yaml::boolean(&text).unwrap_or(text)),
+        Node::Text(text) => Some(text),
         Node::Bool(is_on) => Some(is_on.to_string()),
         Node::Integer(number) => Some(number.to_string()),
         Node::Null => Some(String::new()),
@@ -279,7 +280,7 @@ mod tests {
             ("a-arg: [x, y]", "a-arg: z", "", "z"),
             ("a-arg: x", "a-arg+: [w]", "--a-arg --z=1 --a-arg=two words", "x|w|--z=1|two words"),
             ("", "a-arg+: w", "", "w"),
-            ("a-arg: [yes, Off]", "", "", "true|false"),
+            ("a-arg: [yes, Off, 'no']", "", "", "true|false|no"),
             ("a-arg: x", "a-arg: []", "", "variable"),
         ] {
             let settings = read(main, drop_in, flags).unwrap();
