@@ -53,7 +53,7 @@ impl Candidate {
     ) -> Result<Option<Candidate>> {
         match source {
             Source::Scheduled(_) => {
-                let timeline = timeline.map_err(|fault| failure(format!("{fault}{}", salvage_hint(present, service))))?;
+                let timeline = timeline.map_err(|fault| suggest_salvage(failure(fault.to_string()), present, service))?;
                 let timeline = &timeline.expect("a destination has a timeline");
                 Candidate::newest(Histories { timeline, present, ledger, config: &service.config, reader }, request, service)
             }
@@ -241,11 +241,8 @@ fn no_backup(destination: &Destination, present: &Present, request: &RestoreArgs
         .remedy("Name the disk or bucket that has them, or one snapshot file, as in: sudo bramble restore /mnt/usb")
 }
 
-fn salvage_hint(present: &Present, service: &Service) -> String {
-    match present {
-        Present::Corrupt { .. } | Present::Salvaged(_) => {
-            format!(". To use only a salvage of the present store: sudo bramble restore {}", shell_word(&service.config.data_dir))
-        }
-        _ => String::new(),
-    }
+fn suggest_salvage(error: CommandError, present: &Present, service: &Service) -> CommandError {
+    let dir = shell_word(&service.config.data_dir);
+    let remedy = format!("To use only a salvage of the present store: sudo bramble restore {dir}");
+    if matches!(present, Present::Corrupt { .. } | Present::Salvaged(_)) { error.remedy(remedy) } else { error }
 }

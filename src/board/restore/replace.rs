@@ -62,8 +62,9 @@ pub fn replace(
     let options = RestoreOptions { bump_revision: revision.abs_diff(state.contents.revision), ..RestoreOptions::default() };
     let restored = with_progress(|progress| state.backup.restore(&service.restore_config(), options, progress));
     let restored = restored.map_err(|fault| {
-        let kept = old_store.map(|dir| format!(" The old store is in {}.", dir.display())).unwrap_or_default();
-        failure(format!("cannot write the new store: {}.{kept} Remove the cause and run this command again", fault.cause()))
+        let kept = old_store.map_or("The service has no store".into(), |dir| format!("The old store is in {}", dir.display()));
+        let error = failure(format!("cannot write the new store: {}", fault.cause()));
+        error.outcome(kept).remedy("Remove the cause and run this command again")
     })?;
     record_restore(&service.config.data_dir, revision);
     for warning in &restored.warnings {

@@ -82,7 +82,10 @@ impl Record {
     pub fn keep_member(&mut self, name: &str, boards: &[&Record]) -> bool {
         let is_known =
             self.roster.boards.iter().any(|board| board.name == name || board.replaces.iter().any(|dead| dead == name));
-        let entry = newest_first(boards).into_iter().find_map(|record| record.roster.get(name)).filter(|_| !is_known);
+        if is_known {
+            return false;
+        }
+        let entry = newest_first(boards).into_iter().find_map(|record| record.roster.get(name));
         entry.is_some_and(|board| self.roster.push(Board { is_founder: false, replaces: Vec::new(), ..board.clone() }).is_ok())
     }
 }
