@@ -89,9 +89,7 @@ pub fn perf(line: &CommandLine) -> Result<(), Exit> {
     let (samples, elapsed) = measure(&session, load, &prefix, duration)?;
     let cleaned = clean_up(line, &mut session, &DeleteRangeRequest { key, range_end, prev_kv: false });
     let (report, has_passed) = samples.judge(load, elapsed);
-    for line in &report {
-        session.out.line(line);
-    }
+    session.out.lines(&report);
     session.out.flush()?;
     cleaned?;
     if has_passed { Ok(()) } else { Err(Exit::error("")) }

@@ -13,6 +13,7 @@ use crate::config::lossless;
 use crate::config::server_config::server_config;
 use crate::go::format_bytes;
 use crate::migrate::{History, Options, Outcome, Report, migrate_with};
+use crate::terminal::print_lines;
 use crate::terminal::progress::with_steps;
 
 /// Create a data directory from etcd's, from a snapshot or from k3s's SQLite file, keeping every revision.
@@ -126,9 +127,7 @@ fn print_source(Report { path, source, .. }: &Report) {
         source.revision,
         format_bytes(source.store_bytes)
     );
-    for note in &source.notes {
-        println_escaped!("Note: {note}");
-    }
+    print_lines("Note: ", &source.notes);
 }
 
 fn print_outcome(outcome: &Outcome, data_dir: &Path) {

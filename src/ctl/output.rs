@@ -80,6 +80,13 @@ impl Output {
         self.bytes(format!("{text}\n").as_bytes());
     }
 
+    /// Writes one line for each item.
+    pub fn lines(&mut self, items: impl IntoIterator<Item: Display>) {
+        for item in items {
+            self.line(item);
+        }
+    }
+
     /// Like [`line`](Output::line), for stored text in one of Bramble's own views.
     pub fn escaped_line(&mut self, text: impl Display) {
         self.line(escape::text(&text.to_string()));

@@ -14,6 +14,7 @@ use crate::backup::{self, SnapshotWriter, Target};
 use crate::config::lossless;
 use crate::pending_file::{PendingFile, parent};
 use crate::server::offline::{Salvage, Verified};
+use crate::terminal::print_lines;
 use crate::terminal::progress::with_progress;
 
 /// Check a stopped member's data directory, or salvage a corrupt one.
@@ -72,9 +73,7 @@ fn report(verified: &Verified) {
     println_escaped!("The data directory of {identity} is intact");
     println_escaped!("Log: checkpoint at index {checkpoint_index}, WAL up to index {last_index}");
     println_escaped!("Store: {} keys and {} leases at revision {}", stats.keys, view.leases.len(), stats.current);
-    for note in notes {
-        println_escaped!("Note: {note}");
-    }
+    print_lines("Note: ", notes);
 }
 
 fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
@@ -100,9 +99,7 @@ fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
     if losses.is_empty() {
         println_escaped!("Lost: nothing");
     }
-    for loss in &losses {
-        println_escaped!("Lost: {loss}");
-    }
+    print_lines("Lost: ", &losses);
     if has_peers {
         println_escaped!("Note: this covers one member's files. The other members may have acknowledged later writes");
     }

@@ -30,4 +30,4 @@ mod prompt;
 
 pub(crate) use error::{CommandError, Result, failure, misuse};
 pub use exit::Exit;
-pub use prompt::{ADD_YES, Consent, DRY_RUN, Plan, Question, choose, label};
+pub use prompt::{ADD_YES, Consent, DRY_RUN, Plan, Question, choose, label, print_lines, warn};

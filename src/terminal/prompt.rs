@@ -1,5 +1,6 @@
 //! Asks the operator for confirmation.
 
+use std::fmt::Display;
 use std::io::{IsTerminal as _, stdin};
 
 use super::{Result, failure};
@@ -53,12 +54,8 @@ impl Plan {
 
     /// Prints the lines and the risks.
     pub fn print(&self) {
-        for line in &self.lines {
-            println_escaped!("{line}");
-        }
-        for risk in &self.risks {
-            println_escaped!("Warning: {risk}.");
-        }
+        print_lines("", &self.lines);
+        warn(&self.risks);
     }
 }
 
@@ -80,6 +77,18 @@ impl Consent {
     pub fn can_ask(self) -> bool {
         !self.yes && stdin().is_terminal()
     }
+}
+
+/// Prints each of `lines` after `prefix`. They may quote stored text.
+pub fn print_lines(prefix: &str, lines: impl IntoIterator<Item: Display>) {
+    for line in lines {
+        println_escaped!("{prefix}{line}");
+    }
+}
+
+/// Prints each clause as a warning, with a full stop.
+pub fn warn(clauses: &[String]) {
+    print_lines("Warning: ", clauses.iter().map(|clause| format!("{clause}.")));
 }
 
 /// The label of an item in a list to [`choose`] from: `a` to `z`, then `aa`. A number could be taken for part of the item.

@@ -12,7 +12,7 @@ use crate::board::machine::store::{Store, open_stopped};
 use crate::board::operation::{self, Kind};
 use crate::host::system_time;
 use crate::terminal::progress::with_progress;
-use crate::terminal::{Result, failure};
+use crate::terminal::{Result, failure, print_lines};
 
 /// Saves the stopped service's store in `dir`, under the name of its next default backup. Success means that the store may be
 /// deleted: it is saved in full, or has never been used.
@@ -33,9 +33,7 @@ pub fn save_stopped(dir: &Path) -> Result<()> {
     carried::refresh(&dirs)?;
     let includes = config.backups.as_ref().map_or(&[][..], |backups| &backups.includes);
     let (attachments, warnings) = read_includes(&dirs.carried_files(), includes);
-    for warning in &warnings {
-        println_escaped!("Warning: {warning}");
-    }
+    print_lines("Warning: ", &warnings);
     let recipients = service.variable("ETCD_BACKUP_RECIPIENT").into_iter().flat_map(|list| list.split(',')).map(str::parse);
     let recipients: Vec<Recipient> = recipients.collect::<Result<_, String>>().map_err(failure)?;
 

@@ -18,7 +18,7 @@ use crate::error::Fault;
 use crate::escape::shell_word;
 use crate::server::{DatedRevision, REVISION_LIMIT_32_BIT};
 use crate::terminal::progress::{with_elapsed, with_progress};
-use crate::terminal::{CommandError, Plan, Question, Result, failure};
+use crate::terminal::{CommandError, Plan, Question, Result, failure, print_lines};
 
 /// The age in the example of `--at`.
 const EXAMPLE_AGE: &str = "10m";
@@ -88,16 +88,12 @@ impl Candidate {
             }
             Found::Store => Candidate::present_store(histories.present, service)?,
             Found::Nothing => {
-                for line in histories.alternatives(None, request) {
-                    println_escaped!("{line}");
-                }
+                print_lines("", histories.alternatives(None, request));
                 return Err(no_backup(destination, histories.present, request));
             }
         };
         let Some(mut candidate) = candidate else {
-            for line in histories.alternatives(None, request) {
-                println_escaped!("{line}");
-            }
+            print_lines("", histories.alternatives(None, request));
             suggest_going_back(histories, request);
             return Ok(None);
         };

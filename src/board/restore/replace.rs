@@ -26,7 +26,7 @@ use crate::board::machine::service::Service;
 use crate::board::machine::store::{Aside, block_empty_start, open_stopped};
 use crate::server::{DatedRevision, record_restore};
 use crate::terminal::progress::{with_elapsed, with_progress};
-use crate::terminal::{CommandError, Result, failure};
+use crate::terminal::{CommandError, Result, failure, print_lines};
 
 /// Stops the service, and carries out `candidate`.
 pub fn replace(
@@ -67,9 +67,7 @@ pub fn replace(
         error.outcome(kept).remedy("Remove the cause and run this command again")
     })?;
     record_restore(&service.config.data_dir, revision);
-    for warning in &restored.warnings {
-        println_escaped!("Warning: {warning}");
-    }
+    print_lines("Warning: ", &restored.warnings);
     println_lossy!("Restored {} keys at revision {}.", restored.keys, restored.revision);
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::host::retry_as_owner;
 use crate::pending_file::parent;
 use crate::server::offline::Salvage;
 use crate::terminal::progress::with_progress;
-use crate::terminal::{Result, failure};
+use crate::terminal::{Result, failure, print_lines};
 
 /// Classifies the command's argument. Without one, the source is the service's backup destination. The service's own store is named
 /// as its configuration names it.
@@ -75,9 +75,7 @@ impl Reader {
     pub fn replay(&self, timeline: &Timeline, choice: &Choice<'_>) -> Result<Option<(BackupFile, Checked)>> {
         let opened = with_progress(|progress| timeline.open(choice, self.options(), progress));
         let Opened { state, damaged } = opened.map_err(OpenError::into_fault)?;
-        for fault in damaged {
-            println_escaped!("Skipping the damaged backup: {}", fault.cause());
-        }
+        print_lines("Skipping the damaged backup: ", damaged.iter().map(Fault::cause));
         let Some((chain, Replayed { backup, time, pieces, .. })) = state else { return Ok(None) };
         Ok(Some((chain.full.clone(), Checked { time, pieces, ..with_progress(|progress| Checked::new(backup, progress))? })))
     }

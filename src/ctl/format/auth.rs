@@ -80,9 +80,7 @@ impl Printable for UserDetails<'_> {
 
 impl Printable for AuthUserListResponse {
     fn simple(&self, out: &mut Output) {
-        for user in &self.users {
-            out.line(user);
-        }
+        out.lines(&self.users);
     }
 
     fn json(&self, _: bool) -> String {
@@ -96,9 +94,7 @@ impl Printable for AuthUserListResponse {
 
 impl Printable for AuthRoleListResponse {
     fn simple(&self, out: &mut Output) {
-        for role in &self.roles {
-            out.line(role);
-        }
+        out.lines(&self.roles);
     }
 
     fn fields(&self, out: &mut Output) -> bool {

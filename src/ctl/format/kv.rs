@@ -8,11 +8,11 @@ use crate::pb::etcdserverpb::response_op::Response;
 use crate::pb::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse};
 use crate::pb::mvccpb::KeyValue;
 
-/// Writes the key and the value on one line each.
-fn lines(kv: &KeyValue, out: &mut Output) {
+/// Writes each key and each value on a line of its own.
+fn lines<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>, out: &mut Output) {
     let hex = |bytes: &[u8]| bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect::<Vec<u8>>();
-    let parts = if out.values_only { [None, Some(&kv.value)] } else { [Some(&kv.key), Some(&kv.value)] };
-    for part in parts.into_iter().flatten() {
+    let has_keys = !out.values_only;
+    for part in kvs.into_iter().flat_map(|kv| [has_keys.then_some(&kv.key), Some(&kv.value)]).flatten() {
         match out.hex {
             true => out.bytes(&hex(part)),
             false => out.bytes(part),
@@ -21,29 +21,27 @@ fn lines(kv: &KeyValue, out: &mut Output) {
     }
 }
 
-fn kv_fields(prefix: &str, kv: &KeyValue, out: &mut Output) {
+fn kv_fields<'a>(prefix: &str, kvs: impl IntoIterator<Item = &'a KeyValue>, out: &mut Output) {
+    let hex = out.hex;
     let mut field = |name: &str, value: String| out.field(&format!("{prefix}{name}"), value);
-    field("Key", quote_bytes(&kv.key));
-    field("CreateRevision", kv.create_revision.to_string());
-    field("ModRevision", kv.mod_revision.to_string());
-    field("Version", kv.version.to_string());
-    field("Value", quote_bytes(&kv.value));
-    let lease = lease(kv.lease, out.hex);
-    out.field(&format!("{prefix}Lease"), lease);
+    for kv in kvs {
+        field("Key", quote_bytes(&kv.key));
+        field("CreateRevision", kv.create_revision.to_string());
+        field("ModRevision", kv.mod_revision.to_string());
+        field("Version", kv.version.to_string());
+        field("Value", quote_bytes(&kv.value));
+        field("Lease", lease(kv.lease, hex));
+    }
 }
 
 impl Printable for RangeResponse {
     fn simple(&self, out: &mut Output) {
-        for kv in &self.kvs {
-            lines(kv, out);
-        }
+        lines(&self.kvs, out);
     }
 
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
-        for kv in &self.kvs {
-            kv_fields("", kv, out);
-        }
+        kv_fields("", &self.kvs, out);
         out.field("More", self.more);
         out.field("Count", self.count);
         true
@@ -61,16 +59,12 @@ impl Printable for RangeResponse {
 impl Printable for PutResponse {
     fn simple(&self, out: &mut Output) {
         out.line("OK");
-        if let Some(kv) = &self.prev_kv {
-            lines(kv, out);
-        }
+        lines(&self.prev_kv, out);
     }
 
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
-        if let Some(kv) = &self.prev_kv {
-            kv_fields("Prev", kv, out);
-        }
+        kv_fields("Prev", &self.prev_kv, out);
         true
     }
 
@@ -86,17 +80,13 @@ impl Printable for PutResponse {
 impl Printable for DeleteRangeResponse {
     fn simple(&self, out: &mut Output) {
         out.line(self.deleted);
-        for kv in &self.prev_kvs {
-            lines(kv, out);
-        }
+        lines(&self.prev_kvs, out);
     }
 
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
         out.field("Deleted", self.deleted);
-        for kv in &self.prev_kvs {
-            kv_fields("Prev", kv, out);
-        }
+        kv_fields("Prev", &self.prev_kvs, out);
         true
     }
 
@@ -149,9 +139,7 @@ impl Printable for WatchResponse {
     fn simple(&self, out: &mut Output) {
         for event in &self.events {
             out.line(event.r#type().as_str_name());
-            for kv in event.prev_kv.iter().chain(&event.kv) {
-                lines(kv, out);
-            }
+            lines(event.prev_kv.iter().chain(&event.kv), out);
         }
     }
 
@@ -159,12 +147,8 @@ impl Printable for WatchResponse {
         header_lines(&self.header, out);
         for event in &self.events {
             out.field("Type", event.r#type().as_str_name());
-            if let Some(kv) = &event.prev_kv {
-                kv_fields("Prev", kv, out);
-            }
-            if let Some(kv) = &event.kv {
-                kv_fields("", kv, out);
-            }
+            kv_fields("Prev", &event.prev_kv, out);
+            kv_fields("", &event.kv, out);
         }
         true
     }

@@ -68,9 +68,7 @@ impl Listing {
         match format {
             Format::Simple => print_aligned(columns, &widths, rows.map(|row| escaped(&row)), out),
             Format::Table => {
-                for line in table_lines(columns, &widths, rows.map(|row| escaped(&row))) {
-                    out.line(line);
-                }
+                out.lines(table_lines(columns, &widths, rows.map(|row| escaped(&row))));
             }
             Format::Fields => {
                 for row in rows {

@@ -4,7 +4,7 @@ use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
 use crate::board::machine::folder::{INSTALLED, ROSTER};
 use crate::escape::shell_word;
-use crate::terminal::{Plan, Result, failure};
+use crate::terminal::{Plan, Result, failure, warn};
 
 /// Stops the service of a removed board for good. Its store stays in place.
 const DISABLE: &str = "systemctl disable --now bramble";
@@ -44,9 +44,7 @@ impl Steps<'_> {
             }
             return Ok(());
         }
-        for gap in &self.rollout.gaps {
-            println_escaped!("Warning: {gap}.");
-        }
+        warn(&self.rollout.gaps);
         self.install()?;
         for board in &self.rollout.disabled {
             println_lossy!("\nDisabling bramble.service on {}.", board.name);

@@ -31,7 +31,7 @@ use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::config::{Tls, lossless};
 use crate::escape::shell_argument;
 use crate::pb::etcdserverpb::ResponseHeader;
-use crate::terminal::{ADD_YES, CommandError, Question, Result, failure, misuse};
+use crate::terminal::{ADD_YES, CommandError, Question, Result, failure, misuse, warn};
 
 /// The flags of the command.
 pub struct InstallArgs {
@@ -90,9 +90,7 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     let (mut record, warnings) = facts.record()?;
     // The revocations also outlast a damaged or half-installed folder.
     record.revoked.merge(&read_list(&Path::new(INSTALLED).join(REVOKED)).unwrap_or_default());
-    for warning in &warnings {
-        println_escaped!("Warning: {warning}.");
-    }
+    warn(&warnings);
     service.boards = Some((record.roster.clone(), board.clone()));
     let settings = MemberSettings::new(&record.roster, &board).adapt_to(&service.found)?;
     let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;

@@ -11,7 +11,7 @@ use crate::board::machine::service::Service;
 use crate::finding::Finding;
 use crate::finding::Severity::Warning;
 use crate::server::K3sReport;
-use crate::terminal::{CommandError, Result, failure};
+use crate::terminal::{CommandError, Result, failure, print_lines};
 
 /// The result of an inspection.
 pub struct Assessment {
@@ -92,16 +92,12 @@ pub fn publish() -> Option<K3sReport> {
 
 /// Prints what the owner should do about k3s, if anything.
 pub fn print_findings() {
-    for finding in publish().iter().flat_map(|report| &report.findings) {
-        print_finding(finding);
-    }
+    print_steps(publish().iter().flat_map(|report| &report.findings));
 }
 
 /// Prints the problem of a k3s that does not use the store, if there is one.
 pub fn print_problem() {
-    if let Some(finding) = publish().as_ref().and_then(K3sReport::problem) {
-        print_finding(finding);
-    }
+    print_steps(publish().as_ref().and_then(K3sReport::problem));
 }
 
 /// Tells the operator how Kubernetes gets to use a replaced store. `record` is the one that came with it.
@@ -141,10 +137,10 @@ pub fn print_installer_step(record: Option<&K3sRecord>, service: &Service) {
     }
 }
 
-fn print_finding(finding: &Finding) {
-    println_escaped!("{}", finding.message);
-    if let Some(command) = &finding.command {
-        println_escaped!("Next: {command}");
+fn print_steps<'a>(findings: impl IntoIterator<Item = &'a Finding>) {
+    for finding in findings {
+        println_escaped!("{}", finding.message);
+        print_lines("Next: ", &finding.command);
     }
 }
 

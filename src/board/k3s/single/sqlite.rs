@@ -16,7 +16,7 @@ use crate::error::Fault;
 use crate::migrate::KineExport;
 use crate::pending_file::{parent, sync_dir};
 use crate::terminal::progress::with_progress;
-use crate::terminal::{Result, failure};
+use crate::terminal::{Result, failure, warn};
 
 /// The advice for a board without the program.
 pub const INSTALL: &str = "run `sudo apt install sqlite3` first";
@@ -58,9 +58,7 @@ pub fn replace(database: &Path, store: &Backup) -> Result<()> {
     fs::rename(&staged, database).map_err(|error| Fault::io("rename", &staged, &error))?;
     _ = remove_staging();
     sync_dir(parent(database))?;
-    for warning in &export.warnings() {
-        println_escaped!("Warning: {warning}.");
-    }
+    warn(&export.warnings());
     println_escaped!("Wrote {} keys to {}, and compared them with the store.", export.keys(), database.display());
     Ok(())
 }
