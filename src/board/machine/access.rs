@@ -15,6 +15,11 @@ const USER: &str = "bramble";
 /// Directories that the unit's sandbox hides, or that a reboot empties.
 pub const UNUSABLE: [&str; 7] = ["/home", "/root", "/run", "/dev", "/tmp", "/var/tmp", "/var/lib/private"];
 
+/// Fails with `cause` unless this process is root.
+pub fn check_is_root(cause: &str) -> Result<()> {
+    if rustix::process::geteuid().is_root() { Ok(()) } else { Err(failure(cause).remedy("run it with sudo")) }
+}
+
 /// The fixed user, if it exists.
 pub fn find_user() -> Result<Option<Owner>> {
     let id = |flag| Ok::<_, CommandError>(String::from_utf8_lossy(&run("id", &[flag, USER])?.stdout).trim().parse::<u32>().ok());

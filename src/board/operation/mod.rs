@@ -18,15 +18,14 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use super::k3s::model::report;
-use super::machine::folder;
 use super::machine::service::Unit;
-use super::remote::membership::resolve;
+use super::machine::{access, folder};
+use super::remote::membership::is_local;
 use crate::backup::Destination;
 use crate::client::{Address, Endpoint};
 use crate::config::lossless;
 use crate::escape::{shell_argument, shell_word};
-use crate::net::local::is_local;
-use crate::terminal::{CommandError, Consent, DRY_RUN, Plan, Result, failure, misuse};
+use crate::terminal::{CommandError, Consent, DRY_RUN, Plan, Result, misuse};
 
 pub use admission::Kind;
 
@@ -121,9 +120,7 @@ pub fn location_word(text: &str) -> String {
 
 /// Excludes a second command until the result is dropped. It needs root.
 pub fn lock(kind: Kind) -> Result<File> {
-    if !rustix::process::geteuid().is_root() {
-        return Err(failure(format!("{} changes the service", kind.name())).remedy("run it with sudo"));
-    }
+    access::check_is_root(&format!("{} changes the service", kind.name()))?;
     // Without systemd, that is the cause to report.
     folder::lock(Path::new(UNIT_DIR)).map_err(|error| Unit::query().err().unwrap_or(error))
 }
@@ -132,7 +129,7 @@ pub fn lock(kind: Kind) -> Result<File> {
 pub fn check_target(endpoints: &[String]) -> Result<()> {
     let is_here = |text: &String| match Endpoint::parse(text).address {
         Address::Unix(_) => true,
-        Address::Tcp(host) => resolve(&host).is_ok_and(|found| found.iter().any(|address| is_local(address.ip()))),
+        Address::Tcp(host) => is_local(&host) == Ok(true),
     };
     if endpoints.is_empty() || endpoints.iter().any(is_here) {
         return Ok(());

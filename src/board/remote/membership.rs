@@ -5,7 +5,7 @@
 //! down, so the quorum did not include it. `removal.rs` checks the remaining voters before it removes a running one.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -96,6 +96,16 @@ pub fn describe(failure: Failure) -> String {
 /// Resolves a `host:port`.
 pub fn resolve(authority: &str) -> Result<Vec<SocketAddr>, String> {
     Ok(reach::addresses(authority)?.iter().filter_map(|address| address.parse().ok()).collect())
+}
+
+/// Whether `host:port` names this machine.
+pub fn is_local(authority: &str) -> Result<bool, String> {
+    // With `ip_nonlocal_bind`, which keepalived's users set, any address can be bound, but no route leads from a foreign one.
+    let is_routed = |mut address: SocketAddr| {
+        address.set_port(0);
+        UdpSocket::bind(address).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
+    };
+    Ok(resolve(authority)?.into_iter().any(is_routed))
 }
 
 /// Whether a server listens at `host:port`. It is false only if the host itself refuses the connection.

@@ -4,7 +4,6 @@
 //! drop-in is written last: until then, a reboot starts the old configuration.
 
 use std::mem::discriminant;
-use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
@@ -168,19 +167,13 @@ pub fn check_is_this_board(board: &Board) -> Result<()> {
     let addresses = board.addresses.join(" or ");
     let mut why = format!("this machine does not have the address {addresses}. Install it on {}", board.name);
     for host in &board.addresses {
-        match membership::resolve(&format!("{host}:{PEER_PORT}")) {
-            Ok(found) if found.iter().copied().any(is_local) => return Ok(()),
-            Ok(_) => {}
+        match membership::is_local(&format!("{host}:{PEER_PORT}")) {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
             Err(error) => why = format!("{error}. Add it to DNS or /etc/hosts, or give the boards as NAME=ADDRESS"),
         }
     }
     Err(failure(format!("cannot install the folder of {}: {why}", board.name)))
-}
-
-/// With `ip_nonlocal_bind`, which keepalived's users set, any address can be bound, but no route leads from a foreign one.
-fn is_local(mut address: SocketAddr) -> bool {
-    address.set_port(0);
-    UdpSocket::bind(address).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
 }
 
 impl Installer<'_> {

@@ -6,12 +6,12 @@ use super::installation::{Installation, Role};
 use super::record::K3sRecord;
 use super::state::{self, CONTINUE, RESTART, SHOW_INSTALLER, SWITCH, State};
 use super::token::Fit;
-use crate::board::machine::folder;
 use crate::board::machine::service::Service;
+use crate::board::machine::{access, folder};
 use crate::finding::Finding;
 use crate::finding::Severity::Warning;
 use crate::server::K3sReport;
-use crate::terminal::{CommandError, Result, failure, print_lines};
+use crate::terminal::{CommandError, Result, print_lines};
 
 /// The result of an inspection.
 pub struct Assessment {
@@ -24,9 +24,7 @@ pub struct Assessment {
 impl Assessment {
     /// Inspects k3s, and asks the service about its store. It takes no lock.
     pub fn take() -> Result<Assessment> {
-        if !rustix::process::geteuid().is_root() {
-            return Err(failure("only root can read k3s's settings").remedy("run this with sudo"));
-        }
+        access::check_is_root("only root can read k3s's settings")?;
         let service = Service::inspect()?;
         let facts = Installation::read().map(|k3s| K3sFacts::ask(&k3s, &service));
         let mut report = facts.as_ref().map_or_else(unreadable, state::assess);

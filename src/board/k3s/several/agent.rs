@@ -12,6 +12,7 @@ use super::protocol::{AgentRequest, GREETING, RESPONSE, Step};
 use super::{enter, inspect, invitation, leave};
 use crate::board::cluster::pki::roster::Roster;
 use crate::board::k3s::model::{Direction, Handover, Stage};
+use crate::board::machine::access;
 use crate::board::machine::paths::CLAIM;
 use crate::board::operation::{self, Invocation, Kind, Operation};
 use crate::board::remote::ssh::folder_files;
@@ -20,9 +21,7 @@ use crate::terminal::{Consent, Plan, Result, failure, misuse};
 
 /// Runs the step `name`, or with `serve` those that a coordinator sends.
 pub fn run(name: &str, argument: Option<&str>, timeout: Duration, invocation: &Invocation) -> Result<()> {
-    if !rustix::process::geteuid().is_root() {
-        return Err(failure("k3s step changes the service").remedy("run it with sudo"));
-    }
+    access::check_is_root("k3s step changes the service")?;
     if name == "serve" {
         return serve();
     }
