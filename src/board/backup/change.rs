@@ -78,9 +78,9 @@ impl Change {
     }
 
     /// Writes the settings for the next start, without proving them.
-    pub fn write(&self, service: &Service) -> Result<()> {
+    pub fn write(&self) -> Result<()> {
         self.prepare_directory()?;
-        self.settings.keep(service)
+        self.settings.keep()
     }
 
     fn new_dir(&self) -> Option<&Path> {

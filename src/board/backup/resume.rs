@@ -108,7 +108,7 @@ fn resume_found(service: &Service, member: &str) -> Result<()> {
         );
         return Ok(());
     }
-    Change::to(service, Destination::Directory(dir), recipients, vec![member.to_owned()])?.write(service)?;
+    Change::to(service, Destination::Directory(dir), recipients, vec![member.to_owned()])?.write()?;
     println_escaped!("Backups resume to {word}, which has the earlier ones of {member}.");
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::board::machine::access::{check_value, unit_text};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{BACKUP_DROP_IN, BACKUP_VARIABLES, TRIAL_DROP_IN, TRIAL_VARIABLES};
-use crate::board::machine::service::{Restart, Service};
+use crate::board::machine::service::{Restart, Service, reload_units};
 use crate::board::operation::pending::is_on_trial;
 use crate::host::crc32c::crc32c;
 use crate::pending_file::parent;
@@ -99,14 +99,14 @@ impl BackupSettings {
                 Err(second) => format!("Returning to the previous settings failed too: {second}"),
             }));
         }
-        self.keep(service)
+        self.keep()
     }
 
     /// Makes these the settings of every later start.
-    pub fn keep(&self, service: &Service) -> Result<()> {
+    pub fn keep(&self) -> Result<()> {
         self.write(&KEPT)?;
         folder::remove_unsynced(TRIAL.drop_in)?;
-        service.reload()?;
+        reload_units()?;
         folder::remove_unsynced(TRIAL.variables).map(drop)
     }
 
@@ -141,7 +141,7 @@ pub fn revert(service: &Service) -> Result<()> {
 }
 
 fn restart(service: &Service) -> Result<()> {
-    service.reload()?;
+    reload_units()?;
     service.restart(Restart::Regardless)
 }
 

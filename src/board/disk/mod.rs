@@ -121,7 +121,7 @@ impl DiskArgs {
             service.undo_stop();
             error.outcome("The service keeps its present store")
         })?;
-        files.put_back(service)?;
+        files.put_back()?;
         if matches!(step, DiskAction::Adopt | DiskAction::AdoptInstead) {
             resume_on_new_card(service, member_name(disk).unwrap_or(&service.config.name));
         }

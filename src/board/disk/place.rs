@@ -9,7 +9,7 @@ use crate::board::machine::access::{self, UNUSABLE, check_value, unit_text};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::{Mount, Mounts};
 use crate::board::machine::paths::{DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN};
-use crate::board::machine::service::Service;
+use crate::board::machine::service::{Service, reload_units};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::escape::shell_word;
@@ -105,7 +105,7 @@ impl Place {
         }
         folder::write(Path::new(LAZYTIME_DROP_IN), &unit)?;
         folder::write(Path::new(DISK_DROP_IN), &settings)?;
-        service.reload()?;
+        reload_units()?;
         // systemd reads this file at each start, so it switches the directory in one step.
         folder::write(Path::new(DISK_VARIABLES), &format!("{NOTICE}\nETCD_DATA_DIR='{}'\n", self.dir.display()))?;
         service.renew_lazytime();

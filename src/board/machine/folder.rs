@@ -116,6 +116,11 @@ pub fn remove_unsynced(path: impl AsRef<Path>) -> Result<bool> {
     }
 }
 
+/// Removes a directory with its contents, if it exists.
+pub fn remove_tree(dir: &Path) -> Result<()> {
+    if dir.exists() { fs::remove_dir_all(dir).map_err(|error| Fault::io("remove", dir, &error).into()) } else { Ok(()) }
+}
+
 /// Creates a directory durably if it is missing, and gives it `mode`.
 pub fn create_dir(path: &Path, mode: u32) -> Result<()> {
     let created = DirBuilder::new().recursive(true).mode(mode).create(path);

@@ -12,7 +12,7 @@ use crate::backup::{
     Answer, Asker, At, Attachments, BackupFile, Chain, Contents, Destination, Ledger, MemberState, Selection, Source, Stop,
     Timeline,
 };
-use crate::board::machine::service::Service;
+use crate::board::machine::service::{Service, Unit};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::escape::shell_word;
@@ -220,7 +220,7 @@ fn describe_present(present: &Present) -> String {
 fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<()> {
     println_escaped!("{}", describe_present(present));
     println_lossy!("Nothing to restore: the present store is the newest good state.");
-    if service.is_stopped()? {
+    if Unit::query()?.is_stopped() {
         println_lossy!("The service is stopped. To start it: sudo systemctl start bramble");
     }
     if service.config.initial_cluster.len() > 1 {

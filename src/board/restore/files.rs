@@ -186,9 +186,9 @@ impl Files {
     }
 
     /// Writes the files, and the settings of the stopped service.
-    pub fn put_back(&self, service: &Service) -> Result<()> {
+    pub fn put_back(&self) -> Result<()> {
         if let Some(tuning) = &self.tuning {
-            tuning.clone().without_busy_listener().write(service)?;
+            tuning.clone().without_busy_listener().write()?;
         }
         for dir in &self.outdated {
             keep_aside(dir)?;

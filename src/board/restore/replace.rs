@@ -22,7 +22,7 @@ use crate::board::backup::{Resumption, refresh_or_warn};
 use crate::board::k3s::model::report::print_step_after_replacement;
 use crate::board::k3s::model::{K3sRecord, carried_files, follow_loopback_tls};
 use crate::board::machine::paths::SALVAGE;
-use crate::board::machine::service::Service;
+use crate::board::machine::service::{Service, Unit};
 use crate::board::machine::store::{Aside, block_empty_start, open_stopped};
 use crate::server::{DatedRevision, record_restore};
 use crate::terminal::progress::{with_elapsed, with_progress};
@@ -38,7 +38,7 @@ pub fn replace(
     traces: &Traces,
     reader: &Reader,
 ) -> Result<()> {
-    let was_stopped = service.is_stopped()?;
+    let was_stopped = Unit::query()?.is_stopped();
     service.stop()?;
     let prepare = || {
         journal::create()?;
@@ -46,7 +46,7 @@ pub fn replace(
         let (state, old_revision) = final_state(service, candidate.backup, candidate.rolls_forward.then_some(source), reader)?;
         let dated = planned.unwrap_or_else(|| DatedRevision::new(state.contents.revision, &[state.lease_renewal]));
         let revision = traces.new_revision(dated, old_revision);
-        files.put_back(service)?;
+        files.put_back()?;
         journal::begin(source, request, candidate.file.as_ref(), revision)?;
         block_empty_start(&service.config.data_dir)?;
         Ok((state, revision))

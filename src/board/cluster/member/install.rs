@@ -276,7 +276,7 @@ impl Installer<'_> {
         self.record.write_history(target)?;
         folder::write(Path::new(CLUSTER_DROP_IN), &self.settings.drop_in())?;
         // The cluster's certificates replace those for loopback. This also makes systemd read both drop-ins.
-        Tuning { tls: false, ..self.service.tuning.clone() }.write(&self.service)?;
+        Tuning { tls: false, ..self.service.tuning.clone() }.write()?;
         self.service.enable()
     }
 

@@ -3,7 +3,6 @@
 //! The store moves only after a quorum of the other boards has added this one as a learner. A current member of that cluster
 //! keeps its store, so a repeated run continues where an interrupted one has stopped.
 
-use std::fs;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
@@ -18,7 +17,7 @@ use crate::board::remote::membership::{self, ClusterView, Quorum};
 use crate::board::remote::probe::{self, Probe, Target};
 use crate::board::remote::waiting::{self, Waiting};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
-use crate::error::{Fault, Verdict};
+use crate::error::Verdict;
 use crate::escape::shell_argument;
 use crate::pb::etcdserverpb::Member;
 use crate::terminal::{Plan, Question, Result, failure};
@@ -164,10 +163,7 @@ impl Rejoiner<'_> {
         found.quorum.admit(self.roster, &Board { replaces: vec![self.board.name.clone()], ..self.board.clone() })?;
         self.service.move_store_aside(Aside::Old)?;
         // The server refuses to start on the temporary files of an interrupted restore.
-        let staging = config.dirs().staging();
-        if staging.exists() {
-            fs::remove_dir_all(&staging).map_err(|error| Fault::io("remove", &staging, &error))?;
-        }
+        folder::remove_tree(&config.dirs().staging())?;
         Ok(found)
     }
 

@@ -5,10 +5,10 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
-use crate::board::machine::folder::{CA_CERT, INSTALLED, MEMBER_CERT, MEMBER_KEY, NOTICE, REVOKED};
+use crate::board::machine::folder::{INSTALLED, MEMBER_KEY, NOTICE, REVOKED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Unit;
-use crate::board::machine::service::tuning::{METRICS, REQUEST_LIMIT};
+use crate::board::machine::service::tuning::{METRICS, REQUEST_LIMIT, certificate_variables};
 use crate::terminal::{Result, failure};
 
 /// The copy of the member's key that systemd makes when it starts the service.
@@ -52,19 +52,12 @@ impl MemberSettings {
             ("ETCD_INITIAL_CLUSTER", members),
             ("ETCD_INITIAL_CLUSTER_STATE", "existing".into()),
             ("ETCD_DIAL_INITIAL_CLUSTER", "true".into()),
-            ("ETCD_CLIENT_CRL_FILE", revocation_list()),
-            ("ETCD_PEER_CRL_FILE", revocation_list()),
+            ("ETCD_CLIENT_CRL_FILE", format!("{INSTALLED}/{REVOKED}")),
+            ("ETCD_PEER_CRL_FILE", format!("{INSTALLED}/{REVOKED}")),
             (PEER_NAME.0, PEER_NAME.1.into()),
         ];
         let mut fixed: Vec<(String, String)> = general.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        for prefix in ["ETCD", "ETCD_PEER"] {
-            fixed.extend([
-                (format!("{prefix}_CERT_FILE"), format!("{INSTALLED}/{MEMBER_CERT}")),
-                (format!("{prefix}_KEY_FILE"), KEY_CREDENTIAL.into()),
-                (format!("{prefix}_TRUSTED_CA_FILE"), format!("{INSTALLED}/{CA_CERT}")),
-                (format!("{prefix}_CLIENT_CERT_AUTH"), "true".into()),
-            ]);
-        }
+        fixed.extend(certificate_variables(INSTALLED, KEY_CREDENTIAL));
         MemberSettings { fixed, defaults: vec![METRICS, LOCAL_ADDRESS, REQUEST_LIMIT] }
     }
 
@@ -117,10 +110,6 @@ impl MemberSettings {
         }
         text
     }
-}
-
-fn revocation_list() -> String {
-    format!("{INSTALLED}/{REVOKED}")
 }
 
 /// Fails if one of the operator's own variables cannot be combined with the cluster's.

@@ -11,7 +11,7 @@ use super::config::{ENDPOINT, Origin, Settings};
 use super::elections;
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED};
 use crate::board::machine::paths::K3S_DROP_IN;
-use crate::board::machine::service::{Service, k3s};
+use crate::board::machine::service::{Service, reload_units};
 use crate::config::LOOPBACK_TLS_DIR;
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
@@ -137,7 +137,7 @@ impl DropIn {
 /// Replaces the drop-in of the unit.
 pub fn write_unit(text: &str) -> Result<()> {
     write_file(Path::new(K3S_DROP_IN), text, true)?;
-    k3s::reload()
+    reload_units()
 }
 
 /// The variables that the drop-in of the unit sets.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::journal::Direction;
 use crate::board::machine::folder;
 use crate::board::machine::paths::{HANDOVER_DIR, HANDOVER_JOURNAL, HOLD};
-use crate::board::machine::service::k3s;
+use crate::board::machine::service::{k3s, reload_units};
 use crate::migrate::EtcdMember;
 use crate::terminal::{Result, failure};
 
@@ -171,7 +171,7 @@ pub fn hold() -> Result<()> {
     let text =
         format!("# k3s waits while its datastore changes. See: sudo bramble k3s status\n[Unit]\nAssertPathExists=!{HOLD}\n");
     folder::write(Path::new(HOLD), &text)?;
-    k3s::reload()?;
+    reload_units()?;
     k3s::query().map_or(Ok(()), |_| k3s::stop())
 }
 
@@ -183,7 +183,7 @@ pub fn is_held() -> bool {
 /// Lifts the hold, and begins k3s's start.
 pub fn release() -> Result<()> {
     folder::remove(Path::new(HOLD))?;
-    k3s::reload()?;
+    reload_units()?;
     k3s::query().map_or(Ok(()), |_| k3s::start())
 }
 

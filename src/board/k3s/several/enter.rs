@@ -100,7 +100,7 @@ pub fn hold(record: &mut Handover) -> Result<()> {
     if let Some(place) = &proposal.place {
         relocate_without_store(place, service)?;
     }
-    proposal.tuning.without_busy_listener().write(service)?;
+    proposal.tuning.without_busy_listener().write()?;
     record.log_end = Some(LogEnd::of_etcd(&etcd));
     record.etcd_member = Some(store::first_unused(&member, "old"));
     record.enter(Stage::Held)

@@ -223,7 +223,7 @@ pub fn clean() -> Result<()> {
     service.move_store_aside(Aside::Old)?;
     discard_staging(&service.config)?;
     folder::remove(Path::new(CLUSTER_DROP_IN))?;
-    Tuning::default().write(&service)?;
+    Tuning::default().write()?;
     // The folder may never have been installed.
     _ = fs::remove_dir_all(INSTALLED);
     Handover::remove()

@@ -133,7 +133,7 @@ fn prepare(node: &mut Node, proposal: &Proposal, journal: &mut Journal) -> Resul
     if let Some(place) = &proposal.place {
         relocate_without_store(place, &node.service)?;
     }
-    proposal.tuning.clone().without_busy_listener().write(&node.service)?;
+    proposal.tuning.clone().without_busy_listener().write()?;
     node.service.reread()?;
     proposal.step.source().map_or(Ok(()), |own| fill_store(node, own, proposal.history, journal))
 }
@@ -210,7 +210,7 @@ fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<()> {
         println_escaped!("Moved etcd's data to {}.", kept.display());
     }
     // Until here, k3s's own datastore has needed its token and CAs.
-    proposal.files.put_back(&node.service)
+    proposal.files.put_back()
 }
 
 /// Starts both services, and waits until k3s writes. `record` describes the k3s that the store's cluster had.

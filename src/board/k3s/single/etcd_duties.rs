@@ -37,7 +37,7 @@ pub fn take_over_snapshots(settings: &Settings) -> Result<()> {
         matches!(installed_destination(&service), Some(own @ Destination::Bucket(_)) if Some(own.to_string()) == place);
     if is_taken_over && let Some(count) = bucket_retention.filter(|count| service.variable(RETENTION) != Some(count)) {
         service.tuning.variables.insert(RETENTION.into(), count);
-        service.tuning.write(&service)?;
+        service.tuning.write()?;
         service.restart(Restart::IfSpare)?;
     }
     Ok(())

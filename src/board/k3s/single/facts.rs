@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::plan::refused;
+use crate::board::cluster::pki::certificates;
 use crate::board::k3s::model::drop_in::Texts;
 use crate::board::k3s::model::facts::StoreFacts;
 use crate::board::k3s::model::{Datastore, Installation, Journal, K3sFacts};
@@ -82,12 +83,7 @@ impl Node {
 
     /// The certificates with which k3s reaches its embedded etcd.
     pub fn etcd_tls(&self) -> Tls {
-        let file = |name: &str| Some(self.k3s.settings.server_dir().join("tls/etcd").join(name));
-        Tls {
-            trusted_ca_file: file("server-ca.crt"),
-            cert_file: file("client.crt"),
-            key_file: file("client.key"),
-            ..Tls::default()
-        }
+        let dir = self.k3s.settings.server_dir().join("tls/etcd");
+        Tls { trusted_ca_file: Some(dir.join("server-ca.crt")), ..certificates::tls(&dir, "client.crt", "client.key") }
     }
 }

@@ -7,7 +7,7 @@ use super::plan::{self, Leave};
 use super::{release, sqlite};
 use crate::board::k3s::model::{Direction, Journal, StoreKind, report};
 use crate::board::machine::service::tuning::Tuning;
-use crate::board::machine::service::{Restart, k3s};
+use crate::board::machine::service::{Restart, Unit, k3s};
 use crate::board::operation::Operation;
 use crate::go::format_bytes;
 use crate::host::free_bytes;
@@ -44,7 +44,7 @@ fn detach(node: &Node, operation: &Operation) -> Result<()> {
     }
     // A store that holds a cluster stays closed.
     if node.facts.store.kind == StoreKind::Empty && node.service.tuning.is_present() {
-        Tuning::default().write(&node.service)?;
+        Tuning::default().write()?;
         if node.facts.is_serving {
             node.service.restart(Restart::Regardless)?;
         }
@@ -76,7 +76,7 @@ fn export(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
         journal.copy = node.store.as_ref().map(|store| store.cluster_id);
         journal.save()?;
         node.check_k3s_is_unchanged()?;
-        if !node.service.is_stopped()? {
+        if !Unit::query()?.is_stopped() {
             return Err(failure("bramble.service has been started meanwhile").remedy("Run this command again"));
         }
         release::select_sqlite(node)

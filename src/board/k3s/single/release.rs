@@ -104,7 +104,7 @@ pub fn finish(node: &Node, journal: Journal) -> Result<()> {
     }
     // A store that still holds a cluster stays closed.
     if matches!(kind, StoreKind::Copy | StoreKind::Empty) {
-        Tuning::default().write(service)?;
+        Tuning::default().write()?;
     }
     if journal.copy.is_some() {
         discard_staging(config)?;

@@ -26,7 +26,7 @@ pub fn restore_settings(node: &Node, journal: Journal, previous: &Tuning) -> Res
     let restore = || {
         if changes_service {
             node.service.stop()?;
-            previous.write(&node.service)?;
+            previous.write()?;
         }
         node.k3s.drop_in.write(&node.k3s.drop_in.texts)
     };

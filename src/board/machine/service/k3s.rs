@@ -27,11 +27,6 @@ pub fn other_units() -> Vec<(String, String)> {
     entries.filter_map(read).collect()
 }
 
-/// Makes systemd read the unit's drop-ins again.
-pub fn reload() -> Result<()> {
-    systemctl("daemon-reload").map(drop)
-}
-
 /// Begins a restart.
 pub fn restart() -> Result<()> {
     systemctl("restart --no-block k3s").map(drop)

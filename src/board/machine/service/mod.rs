@@ -26,7 +26,7 @@ use tuning::Tuning;
 use unit::systemctl;
 
 pub use restart::Restart;
-pub use unit::{STARTING_STATUS, Unit, UnitState};
+pub use unit::{STARTING_STATUS, Unit, UnitState, reload_units};
 
 /// `bramble.service`. Only a command that holds the board's lock may change it.
 pub struct Service {
@@ -140,11 +140,6 @@ impl Service {
         Ok(std::os::unix::fs::symlink(target, dir).map_err(|error| Fault::io("create", dir, &error))?)
     }
 
-    /// Whether the service is stopped now. It is not while it starts, or exits and restarts.
-    pub fn is_stopped(&self) -> Result<bool> {
-        Ok(Unit::query()?.is_stopped())
-    }
-
     /// Whether the service serves clients now.
     pub fn is_running(&self) -> bool {
         Unit::query().is_ok_and(|unit| unit.is_running())
@@ -206,11 +201,6 @@ impl Service {
             // The refusal is the error to report.
             _ = self.start_in_background();
         }
-    }
-
-    /// Makes systemd read the unit's files again.
-    pub fn reload(&self) -> Result<()> {
-        systemctl("daemon-reload").map(drop)
     }
 
     /// Gives the store's present disk `lazytime`, if its last one had that from the package's unit. The status reports a failure.

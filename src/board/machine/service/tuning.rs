@@ -4,20 +4,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs;
-use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::Service;
+use super::{Service, reload_units};
 use crate::board::cluster::pki::certificates;
 use crate::board::machine::folder::{self, CA_CERT, MEMBER_CERT, MEMBER_KEY};
 use crate::board::machine::paths::TUNING_DROP_IN;
 use crate::config::server_config::server_config;
 use crate::config::{LOOPBACK_TLS_DIR, Url};
-use crate::error::Fault;
 use crate::terminal::Result;
 
 /// The line of [`TUNING_DROP_IN`] that shows mutual TLS starts with this.
@@ -104,10 +101,10 @@ impl Tuning {
     }
 
     /// Makes these the settings of the service's next start. Intact keys are kept, and unused ones are deleted.
-    pub fn write(&self, service: &Service) -> Result<()> {
+    pub fn write(&self) -> Result<()> {
         let keys = Path::new(LOOPBACK_TLS_DIR);
         if !self.has_its_keys() {
-            remove_keys()?;
+            folder::remove_tree(keys)?;
             folder::create_dir(keys, 0o755)?;
             certificates::issue_for_loopback(keys)?;
         }
@@ -116,8 +113,8 @@ impl Tuning {
         } else {
             folder::remove(Path::new(TUNING_DROP_IN))?;
         }
-        service.reload()?;
-        if self.tls { Ok(()) } else { remove_keys() }
+        reload_units()?;
+        if self.tls { Ok(()) } else { folder::remove_tree(keys) }
     }
 
     fn parse(text: &str) -> Tuning {
@@ -150,22 +147,21 @@ impl Tuning {
 fn tls_variables() -> Vec<(String, String)> {
     let ports = [("ETCD_LISTEN_CLIENT_URLS", 2379), ("ETCD_ADVERTISE_CLIENT_URLS", 2379), ("ETCD_LISTEN_PEER_URLS", 2380)];
     let mut variables = Vec::from(ports.map(|(name, port)| (name.to_owned(), format!("https://127.0.0.1:{port}"))));
-    for prefix in ["ETCD", "ETCD_PEER"] {
-        variables.extend([
-            (format!("{prefix}_CERT_FILE"), format!("{LOOPBACK_TLS_DIR}/{MEMBER_CERT}")),
-            (format!("{prefix}_KEY_FILE"), "/run/credentials/bramble.service/loopback.key".into()),
-            (format!("{prefix}_TRUSTED_CA_FILE"), format!("{LOOPBACK_TLS_DIR}/{CA_CERT}")),
-            (format!("{prefix}_CLIENT_CERT_AUTH"), "true".into()),
-        ]);
-    }
+    variables.extend(certificate_variables(LOOPBACK_TLS_DIR, "/run/credentials/bramble.service/loopback.key"));
     variables
 }
 
-fn remove_keys() -> Result<()> {
-    match fs::remove_dir_all(LOOPBACK_TLS_DIR) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(Fault::io("remove", Path::new(LOOPBACK_TLS_DIR), &error).into()),
-        Ok(()) | Err(_) => Ok(()),
-    }
+/// The variables for mutual TLS on both ports, with the certificates in `dir`.
+pub fn certificate_variables(dir: &str, key_file: &str) -> Vec<(String, String)> {
+    let of_port = |prefix| {
+        [
+            (format!("{prefix}_CERT_FILE"), format!("{dir}/{MEMBER_CERT}")),
+            (format!("{prefix}_KEY_FILE"), key_file.to_owned()),
+            (format!("{prefix}_TRUSTED_CA_FILE"), format!("{dir}/{CA_CERT}")),
+            (format!("{prefix}_CLIENT_CERT_AUTH"), "true".to_owned()),
+        ]
+    };
+    ["ETCD", "ETCD_PEER"].map(of_port).concat()
 }
 
 #[cfg(test)]

@@ -47,6 +47,11 @@ pub(super) fn systemctl(args: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Makes systemd read the files of all units again.
+pub fn reload_units() -> Result<()> {
+    systemctl("daemon-reload").map(drop)
+}
+
 impl Unit {
     /// Reads the service's current state and settings.
     pub fn query() -> Result<Unit> {
