@@ -9,6 +9,7 @@ use super::protocol::{AgentRequest, Report, Step, argument};
 use super::session::Session;
 use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::facts::Survey;
+use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::coordinator::workspace::{Options, Workspace};
 use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::k3s::model::{Direction, Handover, Stage};
@@ -53,10 +54,8 @@ pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: 
     let mut folders = None;
     if matches!(first, Step::Prepare(_)) {
         let workspace = Workspace::open(options, true)?;
-        folders = Some((
-            coordinator::plan::plan(&coordinator::plan::Command::Init(boards), &workspace.directory, &Survey::new())?,
-            workspace,
-        ));
+        let rollout = coordinator::plan::plan(&Command::Init(boards), &workspace.directory, &Survey::new());
+        folders = Some((rollout.map_err(CommandError::unchanged)?, workspace));
     }
     if !options.consent.agree(&coordinator.describe(goal))? {
         return Ok(());

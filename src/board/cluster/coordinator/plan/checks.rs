@@ -1,9 +1,9 @@
 //! Questions about the quorum and about the machines at the boards' addresses. Without a survey, every check passes.
 
-use super::{Planner, refusal};
+use super::Planner;
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::pki::roster::Board;
-use crate::terminal::Result;
+use crate::terminal::{Result, failure};
 
 impl<'a> Planner<'a> {
     /// The machine at a board's address.
@@ -67,10 +67,8 @@ impl<'a> Planner<'a> {
         if self.cards.is_empty() || self.has_quorum() {
             return Ok(());
         }
-        Err(refusal(
-            &format!("the cluster has no quorum ({})", self.voters_down()),
-            "Start those boards. If they are lost for good, run `sudo bramble cluster recover` on one that runs",
-        ))
+        Err(failure(format!("the cluster has no quorum ({})", self.voters_down()))
+            .remedy("Start those boards. If they are lost for good, run `sudo bramble cluster recover` on one that runs"))
     }
 
     /// Fails if ssh reaches none of the boards other than `excluded`, so that the directory may be outdated.
@@ -82,10 +80,8 @@ impl<'a> Planner<'a> {
         {
             return Ok(());
         }
-        Err(refusal(
-            "none of the cluster's boards can be reached",
-            "Switch them on. If they have new addresses, run `bramble cluster move --ssh` with NAME=ADDRESS for each",
-        ))
+        Err(failure("none of the cluster's boards can be reached")
+            .remedy("Switch them on. If they have new addresses, run `bramble cluster move --ssh` with NAME=ADDRESS for each"))
     }
 
     /// Fails unless the machine at the address of `board` can take its folder.
@@ -94,19 +90,19 @@ impl<'a> Planner<'a> {
         let address = &board.addresses[0];
         match self.machine(board) {
             Some(Machine::Unreachable(why)) => {
-                Err(refusal(&format!("cannot inspect {name}: {why}"), "Correct that, and run this again"))
+                Err(failure(format!("cannot inspect {name}: {why}")).remedy("Correct that, and run this again"))
             }
-            Some(Machine::Installed(card)) if !self.rollout.directory.owns(card) && card.is_running => Err(refusal(
-                &format!("{address} runs a member of a cluster with another CA"),
-                &format!(
-                    "If that cluster's directory is lost, run `bramble cluster new-ca {address} --ssh`. To take the board out of it, \
+            Some(Machine::Installed(card)) if !self.rollout.directory.owns(card) && card.is_running => Err(failure(format!(
+                "{address} runs a member of a cluster with another CA"
+            ))
+            .remedy(format!(
+                "If that cluster's directory is lost, run `bramble cluster new-ca {address} --ssh`. To take the board out of it, \
                      run `sudo systemctl stop bramble` there"
-                ),
-            )),
+            ))),
             Some(Machine::Installed(card))
                 if card.name != *name && self.rollout.directory.owns(card) && self.roster().get(&card.name).is_some() =>
             {
-                Err(refusal(&format!("{address} is the board {}, not {name}", card.name), "Check the address"))
+                Err(failure(format!("{address} is the board {}, not {name}", card.name)).remedy("Check the address"))
             }
             _ => Ok(()),
         }
@@ -116,7 +112,7 @@ impl<'a> Planner<'a> {
     pub(super) fn check_ca_change(&mut self, is_intended: bool) -> Result<()> {
         let has_old_ca = |card: &Card| self.rollout.directory.ca.as_ref() != Some(&card.ca);
         if let Some(card) = self.cards.iter().find(|card| has_old_ca(card) && !card.can_change_ca) {
-            return Err(refusal(&format!("the release on {} cannot change its CA", card.name), "Upgrade Bramble there"));
+            return Err(failure(format!("the release on {} cannot change its CA", card.name)).remedy("Upgrade Bramble there"));
         }
         let Some(card) = self.cards.iter().find(|card| has_old_ca(card) && self.roster().get(&card.name).is_some()) else {
             return Ok(());
@@ -125,13 +121,13 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         if !is_intended {
-            return Err(refusal(&format!("{} still has the former CA", card.name), "Run `bramble cluster sync --ssh` first"));
+            return Err(
+                failure(format!("{} still has the former CA", card.name)).remedy("Run `bramble cluster sync --ssh` first")
+            );
         }
         if self.has_quorum() && !self.is_majority(&[], &|_| true) {
-            return Err(refusal(
-                &format!("a majority must take the new CA ({})", self.voters_down()),
-                "Make those boards reachable",
-            ));
+            return Err(failure(format!("a majority must take the new CA ({})", self.voters_down()))
+                .remedy("Make those boards reachable"));
         }
         self.note("Each member restarts with its store. The cluster pauses until a majority has the new CA.");
         self.note("All earlier certificates stop working. Give each application a new folder with `bramble cluster client`.");

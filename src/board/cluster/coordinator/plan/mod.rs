@@ -18,7 +18,7 @@ mod setup;
 
 use super::facts::{Card, Directory, MemberView, Survey};
 use crate::board::cluster::pki::roster::{Board, Roster};
-use crate::terminal::{CommandError, Result, failure, misuse};
+use crate::terminal::{CommandError, Result, misuse};
 
 /// A command with its arguments.
 #[derive(Clone, Debug)]
@@ -178,8 +178,4 @@ impl Planner<'_> {
         let names = self.roster().join(", ", &|board| board.name.clone());
         misuse(format!("there is no board named {}: the boards are {names}", name.escape_debug()))
     }
-}
-
-fn refusal(problem: &str, remedy: &str) -> CommandError {
-    failure(problem).unchanged().remedy(remedy)
 }

@@ -1,9 +1,9 @@
 //! Updates the directory from the boards, so that an old copy of it undoes nothing.
 
-use super::{Command, Planner, refusal};
+use super::{Command, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::pki::record::Record;
-use crate::terminal::Result;
+use crate::terminal::{Result, failure};
 
 impl<'a> Planner<'a> {
     /// Selects the cards to trust, and merges their records into the directory's.
@@ -20,10 +20,8 @@ impl<'a> Planner<'a> {
         };
         let revokes_ca = |card: &Card| directory.ca.as_ref().is_some_and(|ca| card.record.revoked.contains(ca));
         if let Some(card) = cards.iter().copied().filter(is_witness).find(|card| revokes_ca(card)) {
-            return Err(refusal(
-                &format!("{} has a newer CA than this directory", card.name),
-                "Use the directory from `bramble cluster new-ca`",
-            ));
+            return Err(failure(format!("{} has a newer CA than this directory", card.name))
+                .remedy("Use the directory from `bramble cluster new-ca`"));
         }
         cards.retain(|card| directory.owns(card));
         let is_valid = |card: &&Card| !cards.iter().copied().filter(is_witness).any(|other| card.is_revoked_by(&other.record));

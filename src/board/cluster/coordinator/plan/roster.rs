@@ -1,6 +1,6 @@
 //! The commands that change the roster: `add`, `replace`, `move` and `remove`.
 
-use super::{OnFailure, Planner, refusal};
+use super::{OnFailure, Planner};
 use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::terminal::{Result, failure, misuse};
 
@@ -42,7 +42,7 @@ impl Planner<'_> {
         let is_rerun =
             self.machine(&board).and_then(|machine| machine.card()).is_some_and(|card| card.name == dead && board.name == dead);
         if self.is_running(dead) && !is_rerun {
-            return Err(refusal(&format!("{dead} is still running, and only a dead member is replaced"), "Stop it first"));
+            return Err(failure(format!("{dead} is still running, and only a dead member is replaced")).remedy("Stop it first"));
         }
         if !self.rollout.directory.vacant.contains(dead) {
             self.note(
@@ -108,7 +108,7 @@ impl Planner<'_> {
         if !self.cards.is_empty() && !self.has_quorum_without(&leaving) {
             let problem =
                 format!("without {}, the other members would have no quorum ({})", names.join(" and "), self.voters_down());
-            return Err(refusal(&problem, "Start or remove those boards first"));
+            return Err(failure(problem).remedy("Start or remove those boards first"));
         }
         self.rollout.directory.record.roster.boards.retain(|board| !names.contains(&board.name));
         self.keep_a_founder();
@@ -138,10 +138,8 @@ impl Planner<'_> {
             board.replaces.push(dead.to_owned());
         }
         if self.roster().boards.is_empty() {
-            return Err(refusal(
-                &format!("{dead} is the only board, so no other has its data"),
-                "Run `sudo bramble restore` on the new board, and then `bramble cluster sync --ssh` here",
-            ));
+            return Err(failure(format!("{dead} is the only board, so no other has its data"))
+                .remedy("Run `sudo bramble restore` on the new board, and then `bramble cluster sync --ssh` here"));
         }
         self.push(board.clone())?;
         Ok(board)

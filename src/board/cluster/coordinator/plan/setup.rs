@@ -1,6 +1,6 @@
 //! The commands that install every board's folder: `init`, `new-ca`, `sync` and `renew`.
 
-use super::{OnFailure, Planner, refusal};
+use super::{OnFailure, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::pki::client_folder::folder_name;
 use crate::board::cluster::pki::roster::{Board, Roster};
@@ -39,16 +39,14 @@ impl Planner<'_> {
     /// Makes a directory without a CA the successor of the CA of the board at one of `addresses`.
     pub(super) fn retire_ca(&mut self, addresses: &[String]) -> Result<()> {
         let Some(seed) = addresses.iter().find_map(|address| self.survey.get(address)?.card()) else {
-            return Err(refusal(
-                "new-ca has found no board of a cluster",
-                "Name the address of one, and add --ssh. If every card is new, run `bramble cluster init` instead",
-            ));
+            return Err(failure("new-ca has found no board of a cluster")
+                .remedy("Name the address of one, and add --ssh. If every card is new, run `bramble cluster init` instead"));
         };
         let directory = &mut self.rollout.directory;
         if directory.ca.is_some() {
             let is_rerun = directory.owns(seed) && !directory.record.revoked.owned_by(FORMER_CA).0.is_empty();
             if !is_rerun {
-                return Err(refusal("the directory already has a CA", "To replace it, move the directory away first"));
+                return Err(failure("the directory already has a CA").remedy("To replace it, move the directory away first"));
             }
             self.note("The directory already has a new CA, which stays. For yet another, move the directory away first.");
             return Ok(());
@@ -66,7 +64,7 @@ impl Planner<'_> {
     pub(super) fn sync(&mut self) -> Result<()> {
         if self.rollout.directory.ca.is_none() {
             if self.cards.is_empty() {
-                return Err(refusal("that board's keys are revoked", "Name another board"));
+                return Err(failure("that board's keys are revoked").remedy("Name another board"));
             }
             self.raise_generation();
         }
@@ -110,10 +108,7 @@ impl Planner<'_> {
         if holders.len() > 1 {
             let list: Vec<String> =
                 holders.iter().map(|(at, keys)| format!("{} has {keys} keys", self.rollout.installs[*at].board.name)).collect();
-            return Err(refusal(
-                &format!("several boards have data: {}", list.join(", ")),
-                "Run this without --ssh, and install first on the board whose data is to stay. The others ask before they give up theirs",
-            ));
+            return Err(failure(format!("several boards have data: {}", list.join(", "))).remedy("Run this without --ssh, and install first on the board whose data is to stay. The others ask before they give up theirs"));
         }
         // A stopped server may have data too.
         let Some(at) = holders.first().map(|(at, _)| *at).or_else(|| counts.iter().position(Option::is_none)) else {
