@@ -46,7 +46,7 @@ impl Present {
             Store::Missing => Present::Missing,
             Store::Unreadable(why) => Present::Unreadable(why),
             Store::Corrupt { contents, cause, losses, .. } => Present::Corrupt { contents, cause, losses },
-            Store::Intact(summary) => Present::Intact(summary.contents()),
+            Store::Intact(Summary { revision, keys, .. }) => Present::Intact(Contents { revision, keys }),
         };
         Ok((present, ledger))
     }

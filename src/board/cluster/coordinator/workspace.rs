@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use super::facts::Directory;
 use crate::board::cluster::member::configuration;
+use crate::board::cluster::member::settings::MemberSettings;
 use crate::board::cluster::pki::certificates::{self, Authority, Issuance};
 use crate::board::cluster::pki::client_folder;
 use crate::board::cluster::pki::record::Record;
@@ -162,7 +163,7 @@ impl<'a> Workspace<'a> {
         for board in &record.roster.boards {
             let path = dir.join(&board.name);
             record.write_keys(&path)?;
-            configuration::write(&path, &record.roster, board, record.generation)?;
+            configuration::write(&MemberSettings::new(&record.roster, board), &path, &record.roster, board, record.generation)?;
             record.write_history(&path)?;
         }
         record.write_history(dir)

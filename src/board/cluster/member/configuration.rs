@@ -8,12 +8,7 @@ use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INST
 use crate::terminal::Result;
 
 /// Writes the files of `board` into `dir`.
-pub fn write(dir: &Path, roster: &Roster, board: &Board, generation: u64) -> Result<()> {
-    write_with(&MemberSettings::new(roster, board), dir, roster, board, generation)
-}
-
-/// Like [`write()`], with settings that are adapted to the board's service.
-pub fn write_with(settings: &MemberSettings, dir: &Path, roster: &Roster, board: &Board, generation: u64) -> Result<()> {
+pub fn write(settings: &MemberSettings, dir: &Path, roster: &Roster, board: &Board, generation: u64) -> Result<()> {
     let urls = endpoints_without_mdns(roster);
     let endpoints = urls.join(",");
     let quoted = format!("\"{}\"", urls.join("\", \""));

@@ -272,7 +272,7 @@ impl Installer<'_> {
         for name in [CLIENT_KEY, CLIENT_CERT, MEMBER_CERT, MEMBER_KEY, CA_CERT] {
             folder::write(&target.join(name), &folder::read(&self.dir.join(name))?)?;
         }
-        configuration::write_with(&self.settings, target, &self.record.roster, &self.facts.folder.board, self.record.generation)?;
+        configuration::write(&self.settings, target, &self.record.roster, &self.facts.folder.board, self.record.generation)?;
         self.record.write_history(target)?;
         folder::write(Path::new(CLUSTER_DROP_IN), &self.settings.drop_in())?;
         // The cluster's certificates replace those for loopback. This also makes systemd read both drop-ins.

@@ -4,7 +4,6 @@ use crate::board::cluster::pki::roster::Roster;
 use crate::board::remote::membership::{self, Quorum};
 use crate::board::remote::probe;
 use crate::config::Tls;
-use crate::pb::etcdserverpb::Member;
 use crate::terminal::{Result, failure};
 
 /// Removes the members with these names, running or not, through this board's member. A name without a member is done.
@@ -17,7 +16,8 @@ pub fn remove_members(names: &[String], roster: &Roster, tls: &Tls) -> Result<()
         };
         let mut quorum = Quorum::at(membership::local_client(tls)).map_err(refusal)?;
         let Some(member) = quorum.members.iter().find(|member| member.name == *name).cloned() else { continue };
-        if has_valid_keys(&member, roster, tls) {
+        // `tls` refuses a board with revoked keys.
+        if roster.get(name).is_some_and(|board| probe::is_at(member.id, board, tls)) {
             println_escaped!("Keeping the member {name}: its board is in the folder, and serves with keys that are not revoked.");
             continue;
         }
@@ -26,9 +26,4 @@ pub fn remove_members(names: &[String], roster: &Roster, tls: &Tls) -> Result<()
         quorum.remove(member.id)?;
     }
     Ok(())
-}
-
-/// Whether the member's board is still in the roster, and responds. `tls` refuses a revoked one.
-fn has_valid_keys(member: &Member, roster: &Roster, tls: &Tls) -> bool {
-    roster.get(&member.name).is_some_and(|board| probe::is_at(member.id, board, tls))
 }

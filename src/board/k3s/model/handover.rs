@@ -4,14 +4,12 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::journal::Direction;
+use super::journal::{Direction, FORMAT_VERSION, parse_record};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{HANDOVER_DIR, HANDOVER_JOURNAL, HOLD};
 use crate::board::machine::service::{k3s, reload_units};
 use crate::migrate::EtcdMember;
-use crate::terminal::{Result, failure};
-
-const FORMAT_VERSION: u32 = 1;
+use crate::terminal::Result;
 
 /// How far a board has come. `docs/internals/administration.md` has the diagram.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,10 +130,7 @@ impl Handover {
 
     /// Parses the text of a record.
     pub fn parse(text: &str) -> Result<Handover> {
-        let record = serde_json::from_str(text).ok().filter(|record: &Handover| record.version == FORMAT_VERSION);
-        record.ok_or_else(|| {
-            failure(format!("{HANDOVER_JOURNAL}, the record of an interrupted `bramble k3s`, is damaged or too new"))
-        })
+        parse_record(text, HANDOVER_JOURNAL)
     }
 
     /// Durably records that the board is at `stage`.

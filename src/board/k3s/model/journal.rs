@@ -3,13 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::board::machine::folder;
 use crate::board::machine::paths::SWITCH_JOURNAL;
 use crate::terminal::{Result, failure};
 
-const FORMAT_VERSION: u32 = 1;
+pub(super) const FORMAT_VERSION: u32 = 1;
 
 /// One of the two commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,10 +69,7 @@ impl Journal {
     }
 
     fn parse(text: &str) -> Result<Journal> {
-        serde_json::from_str(text).ok().filter(|journal: &Journal| journal.version == FORMAT_VERSION).ok_or_else(|| {
-            failure(format!("{SWITCH_JOURNAL}, the record of an interrupted `bramble k3s`, is damaged or too new"))
-                .remedy("remove it")
-        })
+        parse_record(text, SWITCH_JOURNAL).map_err(|error| error.remedy("remove it"))
     }
 
     /// Writes the record durably.
@@ -84,6 +82,13 @@ impl Journal {
     pub fn remove(self) -> Result<()> {
         folder::remove(Path::new(SWITCH_JOURNAL))
     }
+}
+
+/// Parses the `text` of the record at `path`, of one server or of several.
+pub(super) fn parse_record<T: DeserializeOwned>(text: &str, path: &str) -> Result<T> {
+    let fields = serde_json::from_str(text).ok().filter(|fields: &serde_json::Value| fields["version"] == FORMAT_VERSION);
+    let record = fields.and_then(|fields| serde_json::from_value(fields).ok());
+    record.ok_or_else(|| failure(format!("{path}, the record of an interrupted `bramble k3s`, is damaged or too new")))
 }
 
 #[cfg(test)]

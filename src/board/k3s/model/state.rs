@@ -22,8 +22,9 @@ pub const SHOW_INSTALLER: &str = "sudo bramble k3s status";
 /// Why a switch does not convert such an etcd, and the command that does.
 pub const SEPARATE_WAL: &str = "k3s's etcd has the etcd-arg `wal-dir`, so only `bramble migrate --from-wal-dir` can convert it";
 
-/// How k3s relates to the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How k3s relates to the store. The names are part of the JSON output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum State {
     /// The board runs kubeadm, or a k3s that the commands do not control.
     Unmanaged,
@@ -75,19 +76,8 @@ impl State {
     }
 
     /// The name in JSON, which is stable.
-    pub fn name(self) -> &'static str {
-        match self {
-            State::Unmanaged => "unmanaged",
-            State::Agent => "agent",
-            State::External => "external",
-            State::New => "new",
-            State::NotSwitched => "not-switched",
-            State::Diverged => "diverged",
-            State::DataMissing => "data-missing",
-            State::LockedOut => "locked-out",
-            State::Disconnected => "disconnected",
-            State::Switched => "switched",
-        }
+    pub fn name(self) -> String {
+        crate::json::to_string(&self).trim_matches('"').to_owned()
     }
 }
 
@@ -105,7 +95,7 @@ pub fn assess(facts: &K3sFacts) -> K3sReport {
             .collect(),
         _ => next_step(state, facts).into_iter().collect(),
     };
-    K3sReport { state: state.name().into(), summary: summary(state, facts), findings }
+    K3sReport { state: state.name(), summary: summary(state, facts), findings }
 }
 
 /// Whether repeating an interrupted command is the cure. In any other state, more has happened since the interruption.

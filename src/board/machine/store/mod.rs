@@ -168,11 +168,6 @@ impl Summary {
         }
     }
 
-    /// The revision and the number of keys.
-    pub fn contents(&self) -> Contents {
-        Contents { revision: self.revision, keys: self.keys }
-    }
-
     /// Whether the store has more to lose than its revision.
     pub fn has_contents(&self) -> bool {
         self.usage.is_some_and(|usage| usage != Usage::OnlyRevisions)
