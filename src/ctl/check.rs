@@ -15,7 +15,7 @@ use smol::Timer;
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::lock::signals;
-use super::prefix::prefix_end;
+use super::prefix::prefix_range;
 use super::session::Session;
 use crate::client::{Client, Failure, block_on};
 use crate::config::value::Form;
@@ -78,8 +78,7 @@ pub fn perf(line: &CommandLine) -> Result<(), Exit> {
         return Err(Exit::bad_args("--duration must be positive"));
     }
     let mut session = Session::open(line)?;
-    let key = Bytes::from(if prefix.is_empty() { vec![0] } else { prefix.clone() });
-    let range_end = Bytes::from(prefix_end(&prefix));
+    let (key, range_end) = prefix_range::<Bytes>(&prefix);
     let first = RangeRequest { key: key.clone(), range_end: range_end.clone(), limit: 1, ..RangeRequest::default() };
     if !session.call(&first)?.kvs.is_empty() {
         let remedy = format!("Delete with '{} del --prefix {}' first", line.program, line.text("prefix"));

@@ -8,7 +8,7 @@ use super::cluster::{Cluster, use_installed_certificates};
 use super::command::{Action, Command, command, group, native, usage};
 use super::disk::Disk;
 use super::flags::{CommandLine, Flag, flag};
-use super::help::{global_flags, unknown_command};
+use super::help::{find_command, global_flags, unknown_command};
 use super::k3s::K3s;
 use super::migrate::Migrate;
 use super::native::Native;
@@ -402,13 +402,7 @@ fn exit_code(outcome: Result<(), Exit>) -> u8 {
 impl Command {
     /// Finds a subcommand by its name or by an unambiguous prefix.
     fn find(&self, word: &str) -> Option<&'static Command> {
-        let commands = self.subcommands();
-        let exact = commands.iter().find(|command| command.name == word);
-        let mut similar: Vec<&Command> = commands.iter().filter(|command| command.name.starts_with(word)).collect();
-        if similar.len() > 1 {
-            similar.retain(|command| !LOW_PRIORITY.contains(&command.name));
-        }
-        exact.or_else(|| similar.pop().filter(|_| similar.is_empty()))
+        find_command(self.subcommands(), |command| command.name, word, &LOW_PRIORITY)
     }
 }
 

@@ -195,6 +195,14 @@ impl CommandLine {
         if self.args.is_empty() { Ok(()) } else { Err(Exit::bad_args(error)) }
     }
 
+    /// The argument of the subcommand `command` of `user` or `role`, which is a name of that `kind`.
+    pub fn name_argument(&self, kind: &str, command: &str) -> Result<&str, Exit> {
+        let [name] = &self.args[..] else {
+            return Err(Exit::bad_args(format!("{kind} {command} command requires {kind} name as its argument")));
+        };
+        Ok(name)
+    }
+
     /// Checks that the flags `names` and the first `count` positional arguments are UTF-8.
     pub fn require_utf8(&self, names: &[Flag], count: usize) -> Result<(), Exit> {
         names.iter().try_for_each(|flag| require_utf8(self.text(flag.name), &format!("--{}", flag.name)))?;
@@ -203,8 +211,7 @@ impl CommandLine {
 
     /// All values of a list flag, which may be repeated or comma-separated.
     pub fn list(&self, name: &str) -> Vec<String> {
-        let given: Vec<&str> = self.given.iter().filter(|(given, _)| *given == name).map(|(_, value)| value.as_str()).collect();
-        let values = if given.is_empty() { vec![self.text(name)] } else { given };
+        let values = if self.is_given(name) { self.texts(name) } else { vec![self.text(name).to_owned()] };
         values
             .iter()
             .flat_map(|value| split_list(value))

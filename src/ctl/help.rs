@@ -68,6 +68,16 @@ pub fn flag_syntax(short: Option<char>, name: &str, value: &str) -> String {
     format!("{short}--{name} {value}").trim_end().to_owned()
 }
 
+/// Finds a command by its name or by an unambiguous prefix. Those in `yielding` give way to any other with that prefix.
+pub fn find_command<'c, T>(commands: &'c [T], name: fn(&T) -> &str, word: &str, yielding: &[&str]) -> Option<&'c T> {
+    let mut similar = Vec::from_iter(commands.iter().filter(|command| name(command).starts_with(word)));
+    if similar.len() > 1 {
+        similar.retain(|command| !yielding.contains(&name(command)));
+    }
+    let abbreviated = if similar.len() == 1 { similar.pop() } else { None };
+    commands.iter().find(|command| name(command) == word).or(abbreviated)
+}
+
 /// The error for a `word` that names none of the commands of `group`. It suggests the nearest ones, or those that it abbreviates.
 pub fn unknown_command<'a>(word: &str, group: &str, commands: impl Iterator<Item = &'a str>) -> String {
     // Cobra's limit is two edits, which would make any short word resemble `get`, `put` and `del`.

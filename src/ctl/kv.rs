@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, lease_id, switch};
 use super::output::Format;
-use super::prefix::prefix_end;
+use super::prefix::prefix_range;
 use super::session::{Session, call_and_show};
 use crate::client::{Failure, RANGE_STREAM, block_on, timeout_after};
 use crate::config::lossless;
@@ -69,10 +69,7 @@ fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), Exit> {
         (false, false) => (key, Vec::new()),
         // An empty key selects the whole key space.
         _ if key.is_empty() => (vec![0], vec![0]),
-        (true, _) => {
-            let end = prefix_end(&key);
-            (key, end)
-        }
+        (true, _) => prefix_range(&key),
         (false, true) => (key, vec![0]),
     })
 }

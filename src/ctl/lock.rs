@@ -14,7 +14,7 @@ use futures_lite::{StreamExt, future};
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::lease::KeepAlive;
-use super::prefix::prefix_end;
+use super::prefix::prefix_range;
 use super::session::Session;
 use super::watch::ended;
 use super::watch_stream::{WatchStream, reason};
@@ -62,10 +62,7 @@ fn observe(line: &CommandLine, name: &str) -> Result<(), Exit> {
     let mut shown = 0;
     loop {
         let next = async { queue.first(|kv| kv.is_some_and(|kv| kv.mod_revision != shown)).await.map(Some) };
-        let interrupted = async {
-            signals.next().await;
-            Ok(None)
-        };
+        let interrupted = on_signal(&mut signals, Ok(None));
         let Some(response) = block_on(future::or(next, interrupted))? else { return Ok(()) };
         shown = response.kvs[0].mod_revision;
         queue.session.show(&response)?;
@@ -75,6 +72,12 @@ fn observe(line: &CommandLine, name: &str) -> Result<(), Exit> {
 /// Returns a stream of SIGTERM and SIGINT.
 pub fn signals() -> Result<Signals, Exit> {
     Signals::new([Signal::Term, Signal::Int]).map_err(|error| Exit::error(format!("cannot wait for signals: {error}")))
+}
+
+/// Returns `outcome` at the next signal.
+async fn on_signal<T>(signals: &mut Signals, outcome: T) -> T {
+    signals.next().await;
+    outcome
 }
 
 /// Waits for the lock. Then runs `command`, or prints the key and holds it until a signal arrives.
@@ -107,9 +110,7 @@ impl Queue {
     /// it.
     async fn first(&mut self, is_awaited: impl Fn(Option<&KeyValue>) -> bool) -> Result<RangeResponse, Exit> {
         let client = &mut self.session.client;
-        let prefix = lossless::bytes(&self.prefix);
-        let key = Bytes::from(prefix.clone());
-        let range_end = Bytes::from(prefix_end(&prefix));
+        let (key, range_end) = prefix_range::<Bytes>(&lossless::bytes(&self.prefix));
         let oldest = RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),
@@ -162,10 +163,7 @@ impl Queue {
             // If the oldest key is newer than ours, ours was deleted and waiting is pointless.
             self.first(|kv| kv.is_none_or(|kv| kv.key == own_key || kv.create_revision >= written)).await
         };
-        let interrupted = async {
-            signals.next().await;
-            Err(Exit::error("context canceled"))
-        };
+        let interrupted = on_signal(&mut signals, Err(Exit::error("context canceled")));
         let response = block_on(future::or(acquired, future::or(interrupted, async { Err(expired.as_mut().await) })))?;
         if response.kvs.first().is_none_or(|kv| kv.key != own_key) {
             return Err(Exit::error(format!("key {key} was deleted while waiting for the lock or election")));
@@ -173,10 +171,7 @@ impl Queue {
 
         let Some((program, args)) = command.split_first() else {
             self.session.show(&response)?;
-            let interrupted = async {
-                signals.next().await;
-                Ok(())
-            };
+            let interrupted = on_signal(&mut signals, Ok(()));
             return block_on(future::or(interrupted, async { Err(expired.as_mut().await) }));
         };
         let mut command = Command::new(lossless::os_string(program));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
-use super::prefix::prefix_end;
+use super::prefix::prefix_range;
 use super::session::{Session, log_in, login, tls};
 use super::watch_stream::{WatchStream, reason};
 use crate::client::{Client, Endpoint, Failure, Options, block_on, timeout_after};
@@ -134,9 +134,8 @@ pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
 
 /// Copies all existing keys at a single revision, and returns that revision.
 async fn copy_existing(source: &mut Client, mirror: &mut Mirror) -> Result<i64, Exit> {
-    let end = prefix_end(&mirror.prefix);
-    let key = if mirror.prefix.is_empty() { vec![0] } else { mirror.prefix.clone() };
-    let mut request = RangeRequest { key: key.into(), range_end: end.into(), limit: BATCH, ..RangeRequest::default() };
+    let (key, range_end) = prefix_range(&mirror.prefix);
+    let mut request = RangeRequest { key, range_end, limit: BATCH, ..RangeRequest::default() };
     loop {
         let response = source.call(&request, None).await?;
         if request.revision == 0 {
@@ -158,10 +157,9 @@ async fn copy_existing(source: &mut Client, mirror: &mut Mirror) -> Result<i64, 
 /// Forwards changes in revision order. The changes of one revision share a transaction unless they
 /// exceed its limits.
 async fn follow_changes(source: &mut Client, mirror: &mut Mirror, start_revision: i64) -> Result<(), Exit> {
-    let key = if mirror.prefix.is_empty() { vec![0] } else { mirror.prefix.clone() };
-    let range_end = prefix_end(&mirror.prefix).into();
+    let (key, range_end) = prefix_range(&mirror.prefix);
     let mut events = WatchStream::default();
-    events.add(source, WatchCreateRequest { key: key.into(), range_end, start_revision, ..WatchCreateRequest::default() })?;
+    events.add(source, WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() })?;
     loop {
         let Some(notification) = timeout_after(Some(REPORT_INTERVAL), events.next(source)).await.transpose()? else {
             println_lossy!("{}", mirror.count);

@@ -9,7 +9,7 @@ use argh::{ArgsInfo, CommandInfoWithArgs, EarlyExit, FlagInfo, FlagInfoKind, Fro
 
 use super::Exit;
 use super::flags::{CommandLine, Flag};
-use super::help::unknown_command;
+use super::help::{find_command, unknown_command};
 use super::native_help::help;
 use crate::config::lossless;
 use crate::config::value::Form;
@@ -95,7 +95,7 @@ fn normalise<'w>(
         match line.read_to_word(words)?.filter(|word| *word != "help") {
             Some(word) => {
                 let unknown = || unknown_command(word, path, command.commands.iter().map(|subcommand| subcommand.name));
-                let subcommand = find(&command.commands, word).ok_or_else(unknown)?;
+                let subcommand = find_command(&command.commands, |sub| sub.name, word, &LATER_SUBCOMMANDS).ok_or_else(unknown)?;
                 args.push(subcommand.name.to_owned());
                 command = &subcommand.command;
                 foreign.extend(shared.into_iter().filter(|flag| !has(subcommand, flag)));
@@ -151,16 +151,6 @@ pub fn to_flag(info: &FlagInfo<'static>) -> Flag {
         FlagInfoKind::Option { .. } => (Form::Text, ""),
     };
     Flag { name: info.long.trim_start_matches('-'), short: info.short, form, default, about: info.description }
-}
-
-/// Finds a subcommand by its name or by an unambiguous prefix.
-fn find<'c>(subcommands: &'c [SubCommandInfo], word: &str) -> Option<&'c SubCommandInfo> {
-    let mut similar = Vec::from_iter(subcommands.iter().filter(|subcommand| subcommand.name.starts_with(word)));
-    if similar.len() > 1 {
-        similar.retain(|subcommand| !LATER_SUBCOMMANDS.contains(&subcommand.name));
-    }
-    let exact = subcommands.iter().find(|subcommand| subcommand.name == word);
-    exact.or_else(|| similar.pop().filter(|_| similar.is_empty()))
 }
 
 #[cfg(test)]

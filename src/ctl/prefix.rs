@@ -1,5 +1,11 @@
 //! The key range of a prefix.
 
+/// Returns the first key and the range end for all keys with `prefix`. A request cannot have an empty key.
+pub fn prefix_range<T: From<Vec<u8>>>(prefix: &[u8]) -> (T, T) {
+    let key = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
+    (key.into(), prefix_end(prefix).into())
+}
+
 /// Returns the range end for all keys with `prefix`. A single zero byte means no upper bound.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let kept = prefix.iter().rposition(|byte| *byte < 0xff);

@@ -18,17 +18,9 @@ use crate::pb::etcdserverpb::{
 pub const RANGE: &[Flag] =
     &[switch("prefix", "select all keys that start with KEY"), switch("from-key", "select KEY and all keys that sort after it")];
 
-/// The only argument of the subcommand `command`.
-fn role_name<'a>(line: &'a CommandLine, command: &str) -> Result<&'a str, Exit> {
-    let [name] = &line.args[..] else {
-        return Err(Exit::bad_args(format!("role {command} command requires role name as its argument")));
-    };
-    Ok(name)
-}
-
 /// `role add ROLE`
 pub fn add(line: &CommandLine) -> Result<(), Exit> {
-    let role = role_name(line, "add")?;
+    let role = line.name_argument("role", "add")?;
     let mut session = Session::open(line)?;
     let response = session.call(&AuthRoleAddRequest { name: role.into() })?;
     session.show(&Acknowledged::new(response.header, format!("Role {role} created")))
@@ -36,7 +28,7 @@ pub fn add(line: &CommandLine) -> Result<(), Exit> {
 
 /// `role delete ROLE`
 pub fn delete(line: &CommandLine) -> Result<(), Exit> {
-    let role = role_name(line, "delete")?;
+    let role = line.name_argument("role", "delete")?;
     let mut session = Session::open(line)?;
     let response = session.call(&AuthRoleDeleteRequest { role: role.into() })?;
     session.show(&Acknowledged::new(response.header, format!("Role {role} deleted")))
@@ -44,7 +36,7 @@ pub fn delete(line: &CommandLine) -> Result<(), Exit> {
 
 /// `role get ROLE`
 pub fn get(line: &CommandLine) -> Result<(), Exit> {
-    let role = role_name(line, "get")?;
+    let role = line.name_argument("role", "get")?;
     let mut session = Session::open(line)?;
     let response = session.call(&AuthRoleGetRequest { role: role.into() })?;
     session.show(&RoleDetails(role, response))

@@ -25,17 +25,9 @@ pub const GET: &[Flag] = &[switch("detail", "show the permissions of each role")
 /// Flags of `user passwd`.
 pub const PASSWD: &[Flag] = &[INTERACTIVE];
 
-/// The only argument of the subcommand `command`.
-fn user_name<'a>(line: &'a CommandLine, command: &str) -> Result<&'a str, Exit> {
-    let [name] = &line.args[..] else {
-        return Err(Exit::bad_args(format!("user {command} command requires user name as its argument")));
-    };
-    Ok(name)
-}
-
 /// `user add NAME[:PASSWORD]`
 pub fn add(line: &CommandLine) -> Result<(), Exit> {
-    let argument = user_name(line, "add")?;
+    let argument = line.name_argument("user", "add")?;
     let no_password = line.is_on("no-password");
     let (name, password) = match (line.text("new-user-password"), argument.split_once(':')) {
         _ if no_password => (argument, String::new()),
@@ -52,7 +44,7 @@ pub fn add(line: &CommandLine) -> Result<(), Exit> {
 
 /// `user delete NAME`
 pub fn delete(line: &CommandLine) -> Result<(), Exit> {
-    let name = user_name(line, "delete")?;
+    let name = line.name_argument("user", "delete")?;
     let mut session = Session::open(line)?;
     let response = session.call(&AuthUserDeleteRequest { name: name.into() })?;
     session.show(&Acknowledged::new(response.header, format!("User {name} deleted")))
@@ -60,7 +52,7 @@ pub fn delete(line: &CommandLine) -> Result<(), Exit> {
 
 /// `user get NAME`
 pub fn get(line: &CommandLine) -> Result<(), Exit> {
-    let name = user_name(line, "get")?;
+    let name = line.name_argument("user", "get")?;
     let mut session = Session::open(line)?;
     let response = session.call(&AuthUserGetRequest { name: name.into() })?;
     if !line.is_on("detail") {
@@ -83,7 +75,7 @@ pub fn list(line: &CommandLine) -> Result<(), Exit> {
 
 /// `user passwd NAME`
 pub fn passwd(line: &CommandLine) -> Result<(), Exit> {
-    let name = user_name(line, "passwd")?;
+    let name = line.name_argument("user", "passwd")?;
     let password = password::choose(name, line.is_on("interactive"))?;
     let mut session = Session::open(line)?;
     let response = session.call(&AuthUserChangePasswordRequest { name: name.into(), password, ..Default::default() })?;

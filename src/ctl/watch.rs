@@ -10,7 +10,7 @@ use smol::channel::{self, Receiver};
 
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
-use super::prefix::prefix_end;
+use super::prefix::prefix_range;
 use super::session::Session;
 use super::tokenize::split;
 use super::watch_stream::{Notification, WatchStream, reason};
@@ -84,8 +84,7 @@ fn watch_request(line: &CommandLine, variables: &CommandLine) -> Result<(WatchCr
         [] => return Err(NO_KEY.into()),
         [_, _] if line.is_on("prefix") => return Err("`range_end` and `--prefix` are mutually exclusive".into()),
         [key, end] => (lossless::bytes(key), lossless::bytes(end)),
-        [key, ..] if line.is_on("prefix") && key.is_empty() => (vec![0], vec![0]),
-        [key, ..] if line.is_on("prefix") => (lossless::bytes(key), prefix_end(&lossless::bytes(key))),
+        [key, ..] if line.is_on("prefix") => prefix_range(&lossless::bytes(key)),
         [key, ..] => (lossless::bytes(key), Vec::new()),
     };
     let create = WatchCreateRequest {

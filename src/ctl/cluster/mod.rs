@@ -119,7 +119,7 @@ impl Run for Cluster {
         let invocation = |dry_run, yes| invocation("cluster", line, Consent { dry_run, yes });
         match self.command {
             Subcommand::Status(ClusterStatus { check }) => Status { check }.run(line),
-            _ if Format::requested(line)? != Format::Simple => Err(Exit::bad_feature("cluster supports only --write-out=simple")),
+            _ if let Err(exit) = Format::require_simple(line, "cluster") => Err(exit),
             Subcommand::Init(init) => init.run(&Command::Init(parse_boards(&init.boards)?)),
             Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => {
                 Ok(install::run(&folder, &InstallArgs { new_cluster, no_wait, remove, yes }, &invocation(dry_run, yes)?)?)

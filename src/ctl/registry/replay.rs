@@ -37,7 +37,7 @@ pub fn follow(
     until: Until,
     each: &mut dyn FnMut(Event) -> Result<(), Exit>,
 ) -> Result<Outcome, Exit> {
-    let mut events = if server.may_be_stale() { WatchStream::without_leader() } else { WatchStream::default() };
+    let mut events = if server.may_be_stale { WatchStream::without_leader() } else { WatchStream::default() };
     let client = &mut server.session.client;
     events.add(client, create)?;
     let outcome = receive(client, &mut events, until, each);

@@ -14,7 +14,8 @@ use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, ResponseOp
 /// The server that the global flags name.
 pub struct Server {
     pub session: Session,
-    may_be_stale: bool,
+    /// Whether reads no longer need a leader.
+    pub may_be_stale: bool,
 }
 
 impl Server {
@@ -29,11 +30,6 @@ impl Server {
             Err(failure) => return Err(failure.into()),
         }
         Ok(server)
-    }
-
-    /// Whether reads no longer need a leader.
-    pub fn may_be_stale(&self) -> bool {
-        self.may_be_stale
     }
 
     /// Reads a range. If a linearizable read times out but a local one works, this and all later reads are local.

@@ -52,7 +52,7 @@ impl Run for Status {
         let accept = match session.format {
             Format::Simple if !self.check => "text/plain",
             Format::Simple | Format::Json => "application/json",
-            format => return Err(Exit::bad_feature(format!("{} not supported as output format", format.name()))),
+            format => return Err(format.unsupported()),
         };
         if !names_endpoints(line) {
             refresh_reports();
