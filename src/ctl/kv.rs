@@ -145,11 +145,11 @@ pub fn get(line: &CommandLine) -> Result<(), Exit> {
     let request = range_request(line)?;
     let mut session = Session::open(line)?;
     let response = if line.is_on("stream") { range_stream(&mut session, &request)? } else { session.call(&request)? };
-    if request.count_only && session.format != Format::Fields {
+    if request.count_only && session.out.format != Format::Fields {
         return Err(Exit::bad_args("--count-only is only for `--write-out=fields`"));
     }
     session.out.values_only = line.is_on("print-value-only");
-    if session.out.values_only && session.format != Format::Simple {
+    if session.out.values_only && session.out.format != Format::Simple {
         return Err(Exit::bad_args("print-value-only is only for `--write-out=simple`"));
     }
     session.show(&response)

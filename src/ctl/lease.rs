@@ -82,7 +82,7 @@ pub fn keep_alive(line: &CommandLine) -> Result<(), Exit> {
     {
         session.show(&response)?;
     }
-    if session.format == Format::Simple {
+    if session.out.format == Format::Simple {
         session.out.line(format_args!("lease {} expired or revoked.", format::lease_id(id)));
     }
     session.out.flush()

@@ -66,7 +66,7 @@ pub fn add(line: &CommandLine) -> Result<(), Exit> {
     let changed =
         MembershipChange { action, id, header: response.header, added: response.member, members: response.members, message };
     session.show(&changed)?;
-    if session.format == Format::Simple {
+    if session.out.format == Format::Simple {
         let name_of = |member: &crate::pb::etcdserverpb::Member| if member.id == id { name.clone() } else { member.name.clone() };
         let pairs = changed
             .members

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag};
-use super::output::{Format, Output};
+use super::output::Output;
 use super::session::show;
 use super::snapshot::{print_warnings, read_identities};
 use crate::backup;
@@ -45,7 +45,7 @@ pub fn defrag_directory(dir: &Path) -> Result<(), Exit> {
 /// `hashkv FILE`
 pub fn hashkv(line: &CommandLine) -> Result<(), Exit> {
     let [path] = &line.args[..] else { return Err(Exit::error(format!("accepts 1 arg(s), received {}", line.args.len()))) };
-    let format = Format::requested(line)?;
+    let mut out = Output::new(line)?;
     let path = lossless::path(path);
     let identities = read_identities(&line.texts("identity"))?;
     wait_until_stopped(&member_of_checkpoint(&path).unwrap_or_else(|| path.clone()), line);
@@ -55,7 +55,7 @@ pub fn hashkv(line: &CommandLine) -> Result<(), Exit> {
         Error::Compacted => Exit::error("mvcc: required revision has been compacted"),
         _ => Exit::error("mvcc: required revision is a future revision"),
     })?;
-    show(&hash, format, &mut Output::new(false))
+    show(&hash, &mut out)
 }
 
 /// Gives a member that is shutting down `--timeout` to release `dir`. The command itself refuses one that still runs.

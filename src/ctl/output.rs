@@ -56,6 +56,8 @@ pub struct Output {
     stdout: BufWriter<Stdout>,
     /// The first write error. Output after it is discarded.
     write_error: Option<io::Error>,
+    /// The value of `--write-out`.
+    pub format: Format,
     /// Print keys, values and ids in hexadecimal (`--hex`).
     pub hex: bool,
     /// Omit keys (`--print-value-only`).
@@ -63,9 +65,10 @@ pub struct Output {
 }
 
 impl Output {
-    /// Creates an output with an empty buffer.
-    pub fn new(hex: bool) -> Output {
-        Output { stdout: BufWriter::new(io::stdout()), write_error: None, hex, values_only: false }
+    /// Creates the output that the global flags ask for.
+    pub fn new(line: &CommandLine) -> Result<Output, Exit> {
+        let format = Format::requested(line)?;
+        Ok(Output { stdout: BufWriter::new(io::stdout()), write_error: None, format, hex: line.is_on("hex"), values_only: false })
     }
 
     /// Writes raw bytes.

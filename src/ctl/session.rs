@@ -64,8 +64,6 @@ pub struct Session {
     pub client: Client,
     /// Buffered stdout.
     pub out: Output,
-    /// The value of `--write-out`.
-    pub format: Format,
     /// The value of `--command-timeout`.
     pub timeout: Duration,
     /// Whether the user has set `--command-timeout`.
@@ -82,12 +80,9 @@ impl Session {
 
     /// Creates a session from the global flags without connecting.
     pub fn new(line: &CommandLine) -> Result<Session, Exit> {
-        let format = Format::requested(line)?;
-        let out = Output::new(line.is_on("hex"));
         Ok(Session {
+            out: Output::new(line)?,
             client: Client::new(options(line)?),
-            out,
-            format,
             timeout: line.duration("command-timeout"),
             is_timeout_given: line.is_given("command-timeout"),
         })
@@ -125,7 +120,7 @@ impl Session {
 
     /// Prints a response in the session's format and flushes it.
     pub fn show(&mut self, response: &dyn Printable) -> Result<(), Exit> {
-        show(response, self.format, &mut self.out)
+        show(response, &mut self.out)
     }
 }
 
@@ -146,8 +141,9 @@ pub fn log_in(client: &mut Client, timeout: Duration) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Prints a response in `format` and flushes it.
-pub fn show(response: &dyn Printable, format: Format, out: &mut Output) -> Result<(), Exit> {
+/// Prints a response in the format of `out`, and flushes it.
+pub fn show(response: &dyn Printable, out: &mut Output) -> Result<(), Exit> {
+    let format = out.format;
     let unsupported = || format.unsupported();
     match format {
         Format::Simple => response.simple(out),

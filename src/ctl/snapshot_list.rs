@@ -19,7 +19,7 @@ pub fn list(line: &CommandLine) -> Result<(), Exit> {
     if line.args.len() > 1 {
         return Err(Exit::bad_args("snapshot list expects one argument: a directory or an s3:// URL"));
     }
-    let format = Format::requested(line)?;
+    let mut out = Output::new(line)?;
     let destination = super::snapshot::destination(line.args.first().map(String::as_str), line)?;
     let backups = destination.chains()?;
     let gap = |chain: &Chain| {
@@ -33,11 +33,10 @@ pub fn list(line: &CommandLine) -> Result<(), Exit> {
     if backups.is_empty() {
         eprintln_lossy!("{} has no scheduled backups", escape::text(&destination.to_string()));
     }
-    let mut out = Output::new(false);
-    match format {
-        Format::Simple | Format::Table => listing(&backups).show(format, &mut out)?,
+    match out.format {
+        Format::Simple | Format::Table => listing(&backups).show(&mut out)?,
         Format::Json => out.line(json(&backups, &destination)),
-        Format::Fields | Format::Protobuf => return Err(format.unsupported()),
+        Format::Fields | Format::Protobuf => return Err(out.format.unsupported()),
     }
     out.flush()
 }

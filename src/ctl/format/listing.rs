@@ -62,10 +62,10 @@ impl Listing {
     }
 
     /// Prints one row at a time, and flushes the output.
-    pub(crate) fn show(self, format: Format, out: &mut Output) -> Result<(), Exit> {
+    pub(crate) fn show(self, out: &mut Output) -> Result<(), Exit> {
         let Listing { columns, widths, rows } = self;
         let rows = rows.into_records().map(|row| row.cells);
-        match format {
+        match out.format {
             Format::Simple => print_aligned(columns, &widths, rows.map(|row| escaped(&row)), out),
             Format::Table => {
                 out.lines(table_lines(columns, &widths, rows.map(|row| escaped(&row))));
@@ -86,7 +86,7 @@ impl Listing {
                 }
                 out.line("]");
             }
-            Format::Protobuf => return Err(format.unsupported()),
+            Format::Protobuf => return Err(out.format.unsupported()),
         }
         out.flush()
     }

@@ -3,16 +3,17 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use super::View;
 use super::args::Deleted;
 use super::decode::decode;
 use super::names::Name;
 use super::source::Keys;
 use super::vanished::{Objects, Row};
-use super::{Printer, View};
 use crate::backup::{self, Answer, At, Chain, OpenError, Selection, Timeline, format_time};
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::format::Listing;
+use crate::ctl::output::Output;
 use crate::ctl::snapshot::{Named, print_warnings};
 use crate::host::system_time;
 use crate::terminal::progress::with_progress;
@@ -20,7 +21,7 @@ use crate::terminal::progress::with_progress;
 const DEFAULT_SPAN: Duration = Duration::from_hours(24);
 
 pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
-    let mut printer = Printer::new(line)?;
+    let mut out = Output::new(line)?;
     let view = args.view();
     if view.selection.at.is_some() {
         return Err(Exit::bad_args("registry deleted takes --since instead of --at"));
@@ -54,7 +55,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
         let name = selected(&view, &key).expect("only selected objects are tracked");
         listing.push(vec![gone.time.map_or("unknown".into(), format_time), name.to_string(), gone.intact_at.to_string()]);
     }
-    listing.show(printer.format, &mut printer.out)
+    listing.show(&mut out)
 }
 
 /// The chains of the running history from `since` on, and its revision at that moment.

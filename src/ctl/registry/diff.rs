@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
+use super::View;
 use super::args::{Diff, Point, Watch};
 use super::changes::{Change, Changes, compare_states, sum_writes};
 use super::contents::difference;
 use super::names::Name;
 use super::replay::Until;
 use super::source::{Keys, Source, check_not_future};
-use super::{Printer, View};
 use crate::backup::Selection;
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
@@ -22,9 +22,9 @@ const VALUE_BATCH: usize = 16;
 
 /// `registry diff FROM [TO]`: shows the changes after `FROM`, up to and including `TO`.
 pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
-    let mut printer = Printer::new(line)?;
+    let mut out = Output::new(line)?;
     let view = args.view();
-    let with_values = args.values && printer.format == Format::Simple;
+    let with_values = args.values && out.format == Format::Simple;
     let (mut old, from) = open(Some(&args.from), &view, line)?;
     let mut new = None;
     let changes = if let (Point::Revision(_), None | Some(Point::Revision(_))) = (&args.from, &args.to) {
@@ -36,7 +36,7 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
         let (source, to) = open(args.to.as_ref(), &view, line)?;
         compare_states([(&mut old, from), (new.insert(source), to)], &view)?
     };
-    if with_values { print_values(changes, old, new, &view, &mut printer.out) } else { print_summary(changes, &mut printer) }
+    if with_values { print_values(changes, old, new, &view, &mut out) } else { print_summary(changes, &mut out) }
 }
 
 /// Opens one side of a comparison, and returns its revision (0: the latest).
@@ -51,12 +51,12 @@ fn open(point: Option<&Point>, view: &View, line: &CommandLine) -> Result<(Sourc
     })
 }
 
-fn print_summary(changes: Changes<'_>, printer: &mut Printer) -> Result<(), Exit> {
+fn print_summary(changes: Changes<'_>, out: &mut Output) -> Result<(), Exit> {
     let mut listing = Listing::new(&["change", "name", "writes", "bytes"]);
     for (name, change) in changes {
         listing.push(vec![change.kind().to_owned(), name.to_string(), change.writes.to_string(), change.bytes.to_string()]);
     }
-    listing.show(printer.format, &mut printer.out)
+    listing.show(out)
 }
 
 /// Prints the changed fields. Without `new`, the store `old` holds the new values too.
@@ -95,7 +95,7 @@ fn print_difference(name: &Name, values: [Option<&[u8]>; 2], view: &View, out: &
 
 /// `registry watch [RESOURCE]`: prints writes as they happen.
 pub fn watch(args: &Watch, line: &CommandLine) -> Result<(), Exit> {
-    let mut out = Printer::new(line)?.out;
+    let mut out = Output::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, args.resource.as_deref())?;
     source.replay(&Keys::under(&view.path), 0, Until::Never, args.values, &mut |write| {

@@ -8,7 +8,7 @@ use super::decode::{drop_unknown_fields, is_protobuf};
 use super::export::{export, set};
 use super::lookup::{Found, Target};
 use super::names::Name;
-use super::{Printer, render};
+use super::render;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::output::{Format, Output};
 use crate::ctl::snapshot::print_warnings;
@@ -16,7 +16,7 @@ use crate::ctl::{Exit, session};
 
 pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     let target = Target::parse(&args.object, "get")?;
-    let mut printer = Printer::new(line)?;
+    let mut out = Output::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, Some(&target.resource))?;
     let found = target.find(&mut source, &view, args.rev)?;
@@ -30,15 +30,15 @@ pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     }
     let contents = Contents::read(name, &kv.value, view.show_secrets);
     if args.export || args.output.is_some() {
-        print_manifest(args, &found, &contents, &mut printer.out)?;
-    } else if printer.format == Format::Simple {
-        print_fields(&found, &contents, &mut printer.out);
+        print_manifest(args, &found, &contents, &mut out)?;
+    } else if out.format == Format::Simple {
+        print_fields(&found, &contents, &mut out);
     } else if contents.is_hidden {
         return Err(Exit::error("this output format would reveal the contents of a Secret: add --show-secrets"));
     } else {
-        session::show(response, printer.format, &mut printer.out)?;
+        session::show(response, &mut out)?;
     }
-    printer.out.flush()
+    out.flush()
 }
 
 fn print_fields(found: &Found, contents: &Contents<'_>, out: &mut Output) {

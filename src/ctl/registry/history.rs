@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use serde_json::Value;
 
+use super::View;
 use super::args::History;
 use super::contents::{Contents, contains, difference};
 use super::decode::decode;
@@ -12,16 +13,15 @@ use super::fields::text;
 use super::lookup::Target;
 use super::names::{self, Name};
 use super::source::{Keys, Source};
-use super::{Printer, View};
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::format::Listing;
-use crate::ctl::output::Format;
+use crate::ctl::output::{Format, Output};
 
 pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
     let target = Target::parse(&args.object, "history")?;
     let rows = Listing::new(&["revision", "change", "detail"]);
-    let mut timeline = Timeline { printer: Printer::new(line)?, events: VecDeque::new(), rows };
+    let mut timeline = Timeline { out: Output::new(line)?, events: VecDeque::new(), rows };
     let mut view = args.view();
     let mut source = view.open(line, Some(&target.resource))?;
     let found = target.find(&mut source, &view, 0)?;
@@ -50,14 +50,14 @@ pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
             });
             previous = Some(kv.value);
         }
-        timeline.printer.out.flush()
+        timeline.out.flush()
     })?;
     timeline.finish()
 }
 
 /// Merges an object's Events into its writes.
 struct Timeline {
-    printer: Printer,
+    out: Output,
     /// The revision and the summary of each Event that is not printed yet, in order.
     events: VecDeque<(i64, String)>,
     /// The output so far, in the formats that cannot be printed line by line.
@@ -92,18 +92,18 @@ impl Timeline {
 
     /// Adds a write, an Event, or a field if `change` is `-` or `+`.
     fn add(&mut self, revision: i64, change: &str, detail: &str) {
-        match (self.printer.format, change) {
-            (Format::Simple, "-" | "+") => self.printer.out.escaped_line(format!("  {change} {detail}")),
-            (Format::Simple, _) => self.printer.out.escaped_line(format!("{revision} {change} {detail}").trim_end()),
+        match (self.out.format, change) {
+            (Format::Simple, "-" | "+") => self.out.escaped_line(format!("  {change} {detail}")),
+            (Format::Simple, _) => self.out.escaped_line(format!("{revision} {change} {detail}").trim_end()),
             _ => self.rows.push(vec![revision.to_string(), change.to_owned(), detail.to_owned()]),
         }
     }
 
     fn finish(mut self) -> Result<(), Exit> {
         self.add_events_before(i64::MAX);
-        match self.printer.format {
-            Format::Simple => self.printer.out.flush(),
-            format => self.rows.show(format, &mut self.printer.out),
+        match self.out.format {
+            Format::Simple => self.out.flush(),
+            _ => self.rows.show(&mut self.out),
         }
     }
 }

@@ -42,7 +42,7 @@ use std::time::Duration;
 use super::flags::CommandLine;
 use super::format::Listing;
 use super::native::Run;
-use super::output::{Format, Output};
+use super::output::Output;
 use super::{Exit, session};
 use crate::backup::{Identities, Selection};
 use crate::ctl::snapshot::{Named, read_identities};
@@ -136,18 +136,6 @@ impl View {
     }
 }
 
-/// Stdout, and the format that `--write-out` selects.
-struct Printer {
-    out: Output,
-    format: Format,
-}
-
-impl Printer {
-    fn new(line: &CommandLine) -> Result<Printer, Exit> {
-        Ok(Printer { out: Output::new(line.is_on("hex")), format: Format::requested(line)? })
-    }
-}
-
 /// For each name, a number of key-values and their size in bytes.
 type Totals = BTreeMap<String, (u64, u64)>;
 
@@ -159,11 +147,11 @@ fn count(totals: &mut Totals, name: String, write: &source::Write) {
 
 /// `registry ls [RESOURCE]`: lists all resources, or the objects of one.
 fn ls(args: &Ls, line: &CommandLine) -> Result<(), Exit> {
-    let mut printer = Printer::new(line)?;
+    let mut out = Output::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, args.resource.as_deref())?;
     let listing = if args.resource.is_some() { objects(&view, &mut source)? } else { resources(&view, &mut source)? };
-    listing.show(printer.format, &mut printer.out)
+    listing.show(&mut out)
 }
 
 fn resources(view: &View, source: &mut Source) -> Result<Listing, Exit> {
@@ -197,7 +185,7 @@ fn objects(view: &View, source: &mut Source) -> Result<Listing, Exit> {
 
 /// `registry top [RESOURCE]`: ranks keys by writes, over the retained history or for `--time`.
 fn top(args: &Top, line: &CommandLine) -> Result<(), Exit> {
-    let mut printer = Printer::new(line)?;
+    let mut out = Output::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, args.resource.as_deref())?;
     // This request also fails fast if the server is down, whereas a watch would wait indefinitely.
@@ -222,5 +210,5 @@ fn top(args: &Top, line: &CommandLine) -> Result<(), Exit> {
         let share = format!("{}%", writes * 100 / all.max(1));
         listing.push(vec![writes.to_string(), share, bytes.to_string(), name]);
     }
-    listing.show(printer.format, &mut printer.out)
+    listing.show(&mut out)
 }

@@ -43,7 +43,7 @@ struct Inventory {
 
 pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
     Format::require_simple(line, "registry export")?;
-    let mut out = Output::new(false);
+    let mut out = Output::new(line)?;
     let mut view = args.view();
     if view.namespace.is_empty() {
         return Err(Exit::bad_args("registry export needs -n NAMESPACE. For one object, use `registry get --export`"));

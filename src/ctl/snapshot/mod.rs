@@ -63,10 +63,10 @@ pub const RESTORE: &[Flag] = &[
 /// `snapshot status FILE|DIR|URL`
 pub fn status(line: &CommandLine) -> Result<(), Exit> {
     let named = Named::from_line("status", line)?;
-    let format = Format::requested(line)?;
+    let mut out = Output::new(line)?;
     let identities = read_identities(&line.texts(IDENTITY.name))?;
     let status = named.inspect(&identities, |backup, progress| backup.status(progress))?;
-    show(&status, format, &mut Output::new(false))
+    show(&status, &mut out)
 }
 
 /// `snapshot files FILE|DIR|URL`

@@ -49,7 +49,7 @@ pub struct Status {
 impl Run for Status {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
         let mut session = Session::new(line)?;
-        let accept = match session.format {
+        let accept = match session.out.format {
             Format::Simple if !self.check => "text/plain",
             Format::Simple | Format::Json => "application/json",
             format => return Err(format.unsupported()),
@@ -96,11 +96,11 @@ fn refresh_reports() {
 }
 
 fn print_page(session: &mut Session, at: usize, page: &[u8], flags: &ConnectionFlags) -> Result<(), Exit> {
-    if at > 0 && session.format == Format::Simple {
+    if at > 0 && session.out.format == Format::Simple {
         session.out.line("");
     }
     // A member of an earlier release does not escape its page.
-    let escape = if session.format == Format::Json { escape::json } else { escape::text };
+    let escape = if session.out.format == Format::Json { escape::json } else { escape::text };
     for line in String::from_utf8_lossy(page).lines() {
         session.out.line(escape(&flags.add_to(line)));
     }
@@ -114,7 +114,7 @@ fn print_problems(
     problems: &[Finding],
     flags: &ConnectionFlags,
 ) -> Result<(), Exit> {
-    if session.format == Format::Json {
+    if session.out.format == Format::Json {
         session.out.line(escape::json(&serde_json::json!({ "endpoint": endpoint, "findings": problems }).to_string()));
         return session.out.flush();
     }
