@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::escape;
 
+/// Precedes the command in the text form, which members of every release send to `status`.
+pub(crate) const COMMAND_LABEL: &str = "run: ";
+
 /// How much a finding matters, in ascending order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -64,7 +67,7 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:<9} {}", self.severity.name(), escape::text(&self.message))?;
         match &self.command {
-            Some(command) => write!(f, "\n{:<9} run: {}", "", escape::text(command)),
+            Some(command) => write!(f, "\n{:<9} {COMMAND_LABEL}{}", "", escape::text(command)),
             None => Ok(()),
         }
     }

@@ -3,6 +3,7 @@
 use crate::config::is_board_certificate;
 use crate::ctl::flags::CommandLine;
 use crate::escape::shell_argument;
+use crate::finding::{COMMAND_LABEL, Finding};
 
 /// The commands in findings that connect to the member. The others act on a board.
 const CLIENT_COMMANDS: [&str; 7] = ["alarm", "compaction", "defrag", "endpoint", "member", "registry", "snapshot"];
@@ -29,10 +30,18 @@ impl ConnectionFlags {
         ConnectionFlags(flags.collect())
     }
 
-    /// Completes one line of the text form.
-    pub fn add_to(&self, line: &str) -> String {
-        let command = line.trim_start().strip_prefix("run: ").unwrap_or_default();
+    /// Completes a finding's command.
+    pub fn add_to(&self, finding: &Finding) -> Finding {
+        finding.clone().run(finding.command.as_ref().map(|command| format!("{command}{}", self.needed_by(command))))
+    }
+
+    /// Completes one line of a page that the member has rendered.
+    pub fn add_to_line(&self, line: &str) -> String {
+        format!("{line}{}", self.needed_by(line.trim_start().strip_prefix(COMMAND_LABEL).unwrap_or_default()))
+    }
+
+    fn needed_by(&self, command: &str) -> &str {
         let name = command.trim_start_matches("sudo ").strip_prefix("bramble ").and_then(|rest| rest.split(' ').next());
-        if name.is_some_and(|name| CLIENT_COMMANDS.contains(&name)) { format!("{line}{}", self.0) } else { line.to_owned() }
+        if name.is_some_and(|name| CLIENT_COMMANDS.contains(&name)) { &self.0 } else { "" }
     }
 }

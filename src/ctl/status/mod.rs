@@ -102,7 +102,7 @@ fn print_page(session: &mut Session, at: usize, page: &[u8], flags: &ConnectionF
     // A member of an earlier release does not escape its page.
     let escape = if session.out.format == Format::Json { escape::json } else { escape::text };
     for line in String::from_utf8_lossy(page).lines() {
-        session.out.line(escape(&flags.add_to(line)));
+        session.out.line(escape(&flags.add_to_line(line)));
     }
     session.out.flush()
 }
@@ -121,11 +121,7 @@ fn print_problems(
     if needs_heading {
         session.out.line(format!("{}:", escape::text(endpoint)));
     }
-    for problem in problems {
-        for line in problem.to_string().lines() {
-            session.out.line(escape::text(&flags.add_to(line)));
-        }
-    }
+    session.out.lines(problems.iter().map(|problem| flags.add_to(problem)));
     session.out.flush()
 }
 
