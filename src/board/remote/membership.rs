@@ -28,12 +28,12 @@ const MAX_MESSAGE_BYTES: usize = 1 << 20;
 /// A connection to a cluster that had a quorum at the last request.
 pub struct Quorum {
     client: Client,
-    pub cluster_id: u64,
-    pub members: Vec<Member>,
+    /// As of the last request.
+    pub view: ClusterView,
 }
 
 /// The facts about a [`Quorum`] that a plan needs.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct ClusterView {
     pub id: u64,
     pub members: Vec<Member>,
@@ -125,7 +125,7 @@ impl Others {
     /// The same state, without the connection.
     pub fn view(&self) -> Others<ClusterView> {
         match self {
-            Others::Running(quorum) => Others::Running(quorum.view()),
+            Others::Running(quorum) => Others::Running(quorum.view.clone()),
             Others::Idle => Others::Idle,
             Others::Unknown(why) => Others::Unknown(why.clone()),
         }
@@ -151,7 +151,7 @@ impl Others {
 impl Quorum {
     /// Reads the member list through `client`.
     pub fn at(client: Client) -> Result<Quorum, String> {
-        let mut quorum = Quorum { client, cluster_id: 0, members: Vec::new() };
+        let mut quorum = Quorum { client, view: ClusterView::default() };
         quorum.refresh().map_err(describe)?;
         Ok(quorum)
     }
@@ -177,14 +177,9 @@ impl Quorum {
         self.converge(&|members| Ok(members.iter().find(|member| member.id == id).map(dismiss)))
     }
 
-    /// The cluster's id and members, as of the last request.
-    pub fn view(&self) -> ClusterView {
-        ClusterView { id: self.cluster_id, members: self.members.clone() }
-    }
-
     fn refresh(&mut self) -> Result<(), Failure> {
         let response = self.client.call_blocking(&MemberListRequest { linearizable: true }, REQUEST_TIMEOUT)?;
-        (self.cluster_id, self.members) = (response.header.unwrap_or_default().cluster_id, response.members);
+        self.view = ClusterView { id: response.header.unwrap_or_default().cluster_id, members: response.members };
         Ok(())
     }
 
@@ -196,7 +191,7 @@ impl Quorum {
         loop {
             let outcome = match self.refresh() {
                 Ok(()) => {
-                    let Some(step) = next(&self.members)? else { return Ok(()) };
+                    let Some(step) = next(&self.view.members)? else { return Ok(()) };
                     if current.as_ref() != Some(&step) {
                         announce(&step)?;
                         since = Instant::now();

@@ -288,10 +288,10 @@ impl Installer<'_> {
             return Ok(());
         }
         let mut quorum = self.wait_for_quorum()?;
-        if quorum.cluster_id != identity.cluster_id {
+        if quorum.view.id != identity.cluster_id {
             return Err(failure(format!(
                 "this board runs cluster {:x}, but the other boards run {:x}",
-                identity.cluster_id, quorum.cluster_id
+                identity.cluster_id, quorum.view.id
             ))
             .remedy("run `sudo systemctl stop bramble` and install again"));
         }
@@ -305,7 +305,7 @@ impl Installer<'_> {
         if is_held() {
             return Ok(());
         }
-        let missing = report::voters(&quorum.members, &self.record.roster, &self.facts.folder.board, &self.service.tls);
+        let missing = report::voters(&quorum.view.members, &self.record.roster, &self.facts.folder.board, &self.service.tls);
         match missing[..] {
             [] => println_lossy!("Next: sudo bramble status"),
             _ => println_lossy!("Boards that have yet to join: {}.", missing.join(", ")),

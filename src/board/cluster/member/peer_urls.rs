@@ -12,13 +12,11 @@ use crate::terminal::Result;
 
 /// Gives each member that runs at its board's address the peer URL of that board.
 pub fn update(quorum: &mut Quorum, roster: &Roster, tls: &Tls) -> Result<()> {
-    let moved: Vec<(u64, &Board)> = quorum
-        .members
-        .iter()
-        .filter_map(|member| Some((member, roster.get(&member.name)?)))
-        .filter(|(member, board)| !member.peer_ur_ls.contains(&board.url(PEER_PORT)) && probe::is_at(member.id, board, tls))
-        .map(|(member, board)| (member.id, board))
-        .collect();
+    let has_moved = |(member, board): &(&Member, &Board)| {
+        !member.peer_ur_ls.contains(&board.url(PEER_PORT)) && probe::is_at(member.id, board, tls)
+    };
+    let listed = quorum.view.members.iter().filter_map(|member| Some((member, roster.get(&member.name)?)));
+    let moved = Vec::from_iter(listed.filter(has_moved).map(|(member, board)| (member.id, board)));
     if moved.is_empty() {
         return Ok(());
     }

@@ -73,7 +73,7 @@ pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
     operation.agree(&Plan::default())?;
     let identity = service.start_and_ask(&|| membership::local_identity(&service.tls))?;
     quorum.complete(board, identity.member_id)?;
-    match super::report::voters(&quorum.members, roster, board, &service.tls).first() {
+    match super::report::voters(&quorum.view.members, roster, board, &service.tls).first() {
         Some(next) => println_lossy!("Next, on {next}: sudo bramble cluster rejoin {source}"),
         None => println_lossy!("Next: sudo bramble status"),
     }
@@ -142,7 +142,7 @@ impl Rejoiner<'_> {
             self.leave_quorum(own, is_source_named)?;
         }
         let mut found = self.find(is_source_named)?;
-        let cluster = found.quorum.view();
+        let cluster = found.quorum.view.clone();
         let running = own.filter(|own| !own.has_quorum);
         if let Some(member) = running.and_then(|own| listed(&cluster, self.board, own.cluster_id, own.member_id)) {
             return check_is_learner(member).map(|()| found);
@@ -170,7 +170,7 @@ impl Rejoiner<'_> {
     /// Returns whether the store is to be moved aside, after asking if that gives up writes.
     fn is_replaced(&mut self, store: &Store, found: &RunningCluster) -> Result<bool> {
         let store = store.intact().cloned().unwrap_or_default();
-        let fate = decide(&store, self.service.config.dirs().verdict(), self.board, &found.quorum.view())?;
+        let fate = decide(&store, self.service.config.dirs().verdict(), self.board, &found.quorum.view)?;
         if fate == Fate::GiveUp && !self.is_confirmed {
             let fact = format!("This board has writes of its own, up to revision {}.", store.revision);
             self.give_up(fact, "its writes", &found.source)?;

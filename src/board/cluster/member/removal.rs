@@ -15,14 +15,14 @@ pub fn remove_members(names: &[String], roster: &Roster, tls: &Tls) -> Result<()
             )
         };
         let mut quorum = Quorum::at(membership::local_client(tls)).map_err(refusal)?;
-        let Some(member) = quorum.members.iter().find(|member| member.name == *name).cloned() else { continue };
+        let Some(member) = quorum.view.members.iter().find(|member| member.name == *name).cloned() else { continue };
         // `tls` refuses a board with revoked keys.
         if roster.get(name).is_some_and(|board| probe::is_at(member.id, board, tls)) {
             println_escaped!("Keeping the member {name}: its board is in the folder, and serves with keys that are not revoked.");
             continue;
         }
-        let remaining = quorum.members.iter().filter(|other| !other.is_learner && other.id != member.id).count();
-        probe::wait_for_voters(&quorum.members, member.id, remaining / 2 + 1, roster, tls).map_err(refusal)?;
+        let remaining = quorum.view.members.iter().filter(|other| !other.is_learner && other.id != member.id).count();
+        probe::wait_for_voters(&quorum.view.members, member.id, remaining / 2 + 1, roster, tls).map_err(refusal)?;
         quorum.remove(member.id)?;
     }
     Ok(())
