@@ -21,12 +21,13 @@ run: toolchain ## Build and serve on 127.0.0.1:2379, with the data in ./data
 RUST_VERSION = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 IS_RUST_VERSION = $(filter $(RUST_VERSION).%,$(shell $(CARGO) --version))
 DENY_WARNINGS = $(if $(CI)$(IS_RUST_VERSION),-D warnings)
+# `--examples` selects the dependencies' features that Clippy has used, so that rustdoc does not check them again.
 check: tidy ## Check formatting, the module map, lints and documentation
 	$(CARGO) fmt --check --all
 	$(CARGO) fmt --check --manifest-path fuzz/Cargo.toml
 	$(CARGO) fmt --check --manifest-path tests/compat/public_api/lister/Cargo.toml
 	$(CARGO) clippy --locked --workspace --all-targets -- $(DENY_WARNINGS)
-	RUSTDOCFLAGS="$(DENY_WARNINGS) --cfg internal_docs" $(CARGO) doc --locked --no-deps --document-private-items
+	RUSTDOCFLAGS="$(DENY_WARNINGS) --cfg internal_docs" $(CARGO) doc --locked --lib --examples --no-deps --document-private-items
 
 tidy: toolchain ## Check the module map and the mutation guards' quotations, in seconds
 	$(TEST) --quiet --package tidy

@@ -6,7 +6,8 @@ here=$(cd "$(dirname "$0")" && pwd)
 cd "$here/../../.."
 target=${CARGO_TARGET_DIR:-$PWD/target}
 
-RUSTDOC=$here/rustdoc.sh cargo rustdoc --locked --lib -- \
+# `--examples` selects the dependencies' features of `make check`.
+RUSTDOC=$here/rustdoc.sh cargo rustdoc --locked --lib --examples -- \
     -Z unstable-options --output-format json --document-hidden-items --cap-lints allow
 cargo run --quiet --locked --manifest-path "$here/lister/Cargo.toml" --target-dir "$target/list-api" -- \
     "$target/doc/bramble.json" >"$target/api.txt"
