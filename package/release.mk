@@ -71,7 +71,7 @@ release-check-kube: release-prerequisites soak-kube
 test-dist: dist-test package-test recovery-test ## Test the output of `make dist` under qemu and, as root, under systemd
 
 dist-test: toolchain oracle
-	ARM64_BIN=$(ARM64) BOARDS="$$(cross/emulate.sh release $(BOARDS))" $(TEST) --test tests -- --nocapture e2e::boards:: \
+	ARM64_BIN=$(ARM64) BOARDS="$$(cross/emulate.sh release $(BOARDS))" $(TEST) --test tests -- --nocapture e2e::boards:: interchange::system_cross_ \
 		$(if $(filter aarch64,$(BOARDS)),,--skip erratum::)
 package-test: oracle
 	package/try.sh $(TARGET_DIR)/dist/bramble_*_$$(dpkg --print-architecture).deb

@@ -5,7 +5,7 @@ check-api: toolchain ## Compare the crate's public API with its pinned list; BLE
 		echo "rustup toolchain install $(RUST_VERSION).0 && RUSTUP_TOOLCHAIN=$(RUST_VERSION).0 make check-api"; exit 1; }
 	BLESS=$(BLESS) tests/compat/public_api/check.sh
 
-check-cross: toolchain ## Type-check ARMv6; `make test-system` builds the other boards
+check-cross: toolchain ## Type-check ARMv6; `make test-system` builds only the 64-bit boards
 	cross/build.sh $(ARMV6_TARGET) dev check
 
 # promtool reads no dashboards, so each panel's expression becomes a recording rule.
@@ -35,14 +35,13 @@ test-system-native: toolchain oracle
 	$(SYSTEM_TEST) -- --test-threads=1 ::system_serial_
 	$(SYSTEM_TEST) -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_
 test-system-cross: toolchain oracle cross-binaries
-	RELEASE_BIN=$(STATIC) BOARDS=$$(cross/emulate.sh dev aarch64 armv7) $(SYSTEM_TEST) -- --test-threads=1 ::system_cross_ --skip erratum::
+	RELEASE_BIN=$(STATIC) BOARDS=$$(cross/emulate.sh dev aarch64) $(SYSTEM_TEST) -- --test-threads=1 ::system_cross_ \
+		--skip erratum:: --skip year_2038::
 	@touch $(SKIP_LOG); sort -u $(SKIP_LOG); echo "$$(cut -d' ' -f2 $(SKIP_LOG) | sort -u | wc -l) tests skipped"
-# Only the instruction limits need an optimised binary. `make dist-test` runs the optimised ARM ones, and scans for the erratum.
-cross-binaries: static arm64-dev armv7-dev
+# Only the instruction limits need an optimised binary. `make dist-test` runs all ARM boards, optimised, and scans for the erratum.
+cross-binaries: static arm64-dev
 arm64-dev: toolchain
 	if command -v qemu-aarch64 >/dev/null; then cross/build.sh $(ARM64_TARGET) dev; fi
-armv7-dev: toolchain
-	if command -v qemu-arm >/dev/null; then cross/build.sh $(ARMV7_TARGET) dev; fi
 
 test-upgrade: last-release ## Upgrade a cluster from the last release, and repair members of a mixed one
 	RELEASED_DIR=$(RELEASED_DIR) $(TEST) --test tests -- --ignored --test-threads=2 _$(LAST_RELEASE)
