@@ -38,7 +38,7 @@ test-install: ## Test install.sh against a server on loopback; needs dpkg, pytho
 	tests/install/run.sh
 
 # Each stage is a target that also runs alone. With CI set, a check that lacks a prerequisite fails.
-STAGES = $(addprefix release-check-,dist source boards host package lab switch kube)
+STAGES = $(addprefix release-check-,dist source boards host package system lab switch kube)
 release-check $(STAGES): export CI = true
 
 # The optimiser, most guards and an emulated board each use one core, so the first stages run two at a time.
@@ -63,6 +63,7 @@ release-check-boards: release-prerequisites dist
 release-check-host: release-prerequisites dist dist-test
 	$(MAKE) test-lab AT=$(STATIC) LAST_RELEASE=$(EARLIER_RELEASE)
 release-check-package: release-prerequisites dist package-test recovery-test
+release-check-system: release-prerequisites test-system-slow
 release-check-lab: release-prerequisites dist
 	$(MAKE) soak-lab AT=$(STATIC)
 release-check-switch: release-prerequisites soak-switch

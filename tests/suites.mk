@@ -28,12 +28,15 @@ SKIP_LOG = $(TARGET_DIR)/skipped.txt
 SYSTEM_TEST = SKIP_LOG=$(SKIP_LOG) $(TEST) --no-fail-fast --test tests
 # Tests named system_cross_* get the static and the ARM binaries, which CI builds while the other tests run. Those named
 # system_serial_* count writes or stall disks, and run one at a time. The rest mostly wait in namespaces of their own.
-test-system: test-system-native test-system-cross ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
+# CI leaves those named system_slow_* to `make release-check`.
+test-system: test-system-native test-system-slow test-system-cross ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
 test-system-native: toolchain oracle
 	@mkdir -p $(TARGET_DIR) && : >$(SKIP_LOG)
 	SKIP_LOG=$(SKIP_LOG) $(UNIT_TEST) -- --test-threads=1 ::system_
 	$(SYSTEM_TEST) -- --test-threads=1 ::system_serial_
-	$(SYSTEM_TEST) -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_
+	$(SYSTEM_TEST) -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_ --skip ::system_slow_
+test-system-slow: toolchain oracle
+	$(SYSTEM_TEST) -- --test-threads=3 ::system_slow_
 test-system-cross: toolchain oracle cross-binaries
 	RELEASE_BIN=$(STATIC) BOARDS=$$(cross/emulate.sh dev aarch64) $(SYSTEM_TEST) -- --test-threads=1 ::system_cross_ \
 		--skip erratum:: --skip year_2038::

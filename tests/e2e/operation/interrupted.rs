@@ -122,7 +122,7 @@ pub fn kill_at_every_call(row: &Row) {
 }
 
 #[test]
-fn system_backup_on_trial() {
+fn system_slow_backup_on_trial() {
     check(&table::BACKUP_ON_TRIAL);
 }
 
@@ -132,17 +132,17 @@ fn system_restore_without_store() {
 }
 
 #[test]
-fn system_restore_on_new_card() {
+fn system_slow_restore_on_new_card() {
     check(&table::RESTORE_ON_NEW_CARD);
 }
 
 #[test]
-fn system_restore_at_age() {
+fn system_slow_restore_at_age() {
     check(&table::RESTORE_AT_AGE);
 }
 
 #[test]
-fn system_move_without_store() {
+fn system_slow_move_without_store() {
     check(&table::MOVE_WITHOUT_STORE);
 }
 
@@ -152,31 +152,31 @@ fn system_switch_converted() {
 }
 
 #[test]
-fn system_leave_exported() {
+fn system_slow_leave_exported() {
     check(&table::LEAVE_EXPORTED);
 }
 
 #[test]
-fn system_servers_held() {
+fn system_slow_servers_held() {
     check(&table::SERVERS_HELD);
 }
 
 #[test]
-fn system_servers_draining() {
+fn system_slow_servers_draining() {
     check(&table::SERVERS_DRAINING);
 }
 
 #[test]
-fn system_install_configured() {
+fn system_slow_install_configured() {
     check(&table::INSTALL_CONFIGURED);
 }
 
 #[test]
-fn system_recover_marked() {
+fn system_slow_recover_marked() {
     check(&table::RECOVER_MARKED);
 }
 
 #[test]
-fn system_rejoin_as_learner() {
+fn system_slow_rejoin_as_learner() {
     check(&table::REJOIN_AS_LEARNER);
 }

@@ -33,7 +33,7 @@ fn save_card(board: &Board) -> impl Fn() {
 }
 
 #[test]
-fn system_killed_salvage_continues() {
+fn system_slow_killed_salvage_continues() {
     let Some(board) = Board::boot() else { return };
     board.ok("bramble put a 1; bramble backup; bramble put b 1");
     board.corrupt_wal();
@@ -50,7 +50,7 @@ fn system_killed_salvage_continues() {
 }
 
 #[test]
-fn system_killed_restore_continues() {
+fn system_slow_killed_restore_continues() {
     let Some(board) = Board::boot() else { return };
     board.ok(&format!("mkdir -p $(dirname {TOKEN}); echo old >{TOKEN}; bramble put a 1"));
     board.ok(&format!("bramble snapshot save a.db.gz --include {TOKEN}; bramble put b 1; echo new >{TOKEN}"));
@@ -87,7 +87,7 @@ fn system_restore_that_keeps_failing_bumps_once() {
 }
 
 #[test]
-fn system_killed_backup_keeps_working_settings() {
+fn system_slow_killed_backup_keeps_working_settings() {
     let Some(board) = Board::boot() else { return };
     board.ok("bramble put a 1");
     let prepare = || _ = board.ok("bramble backup /mnt/usb/old");
@@ -100,7 +100,7 @@ fn system_killed_backup_keeps_working_settings() {
 }
 
 #[test]
-fn system_killed_move_loses_no_write() {
+fn system_slow_killed_move_loses_no_write() {
     let Some(board) = Board::boot() else { return };
     board.ok("bramble put a 1");
     let put_back = save_card(&board);

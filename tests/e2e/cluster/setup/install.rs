@@ -42,7 +42,7 @@ fn system_install_replaces_no_used_store() {
 }
 
 #[test]
-fn system_interrupted_install_continues() {
+fn system_slow_interrupted_install_continues() {
     let Some(boards) = Boards::boot(2) else { return };
     boards.on(1, "bramble put a b").success();
     boards.sh("bramble cluster init pi1=10.79.0.1 pi2=10.79.0.2").success();

@@ -39,7 +39,7 @@ pub fn assert_has_access(boards: &Boards, number: u8, folder: &str, address: &st
 }
 
 #[test]
-fn system_boards_move_and_a_card_is_revoked() {
+fn system_slow_boards_move_and_a_card_is_revoked() {
     let Some(boards) = three_boards() else { return };
     boards.sh("cp -r bramble-cluster/pi3 old; scp -r old pi3:").success();
     // No quorum is left, and two boards swap their addresses.

@@ -8,7 +8,7 @@ const DIRECTORY_HASH: &str = "find bramble-cluster -type f | sort | xargs sha256
 const K3S_SETTINGS: &str = "test ! -e /etc/rancher && cat /etc/systemd/system/k3s.service.d/bramble.conf";
 
 #[test]
-fn system_old_directory_and_refusals_undo_nothing() {
+fn system_slow_old_directory_and_refusals_undo_nothing() {
     let Some(mut boards) = three_boards() else { return };
     let accepts_app =
         |boards: &Boards, number: u8| boards.accepts(1, "client_app/client", &format!("https://10.79.0.{number}:2379/version"));
@@ -46,7 +46,7 @@ fn system_old_directory_and_refusals_undo_nothing() {
 }
 
 #[test]
-fn system_data_founds_the_cluster_and_outlives_the_ca() {
+fn system_slow_data_founds_the_cluster_and_outlives_the_ca() {
     let Some(boards) = Boards::boot(3) else { return };
     boards.sh("ssh pi2 bramble put a b; ssh pi3 bramble put c d").success();
     boards.sh(INIT).failure(1, "pi2 has 1 keys, pi3 has 1 keys");

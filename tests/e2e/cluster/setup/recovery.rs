@@ -107,7 +107,7 @@ fn system_three_boards_recover_from_a_lost_quorum() {
 }
 
 #[test]
-fn system_recovered_board_can_return_to_the_majority() {
+fn system_slow_recovered_board_can_return_to_the_majority() {
     let Some(boards) = three_boards() else { return };
     boards.sh("for pi in pi1 pi2 pi3; do ssh $pi systemctl stop bramble; done").success();
     boards.on(1, "bramble cluster rejoin").failure(1, "First run `sudo bramble cluster recover`");
@@ -130,7 +130,7 @@ fn system_recovered_board_can_return_to_the_majority() {
 }
 
 #[test]
-fn system_three_boards_recover_from_a_backup() {
+fn system_slow_three_boards_recover_from_a_backup() {
     let Some(boards) = three_boards() else { return };
     let restore = "bramble restore backup.db --yes";
     boards.on(2, "bramble snapshot save backup.db").success();
