@@ -59,9 +59,12 @@ release-check-source: release-prerequisites
 	$(MAKE) $(addprefix soak-,$(filter-out $(STAGES:release-check-%=%),$(RELEASE_SUITES)))
 release-check-boards: release-prerequisites dist
 	$(BOARD_SUITE) bookworm-small power-cut restore armv6
+# These tasks start with `k3s switch`, which 0.3.0 lacks.
+K3S_TASKS := k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-rotation k3s-new-card
+EARLIER_TASKS = quick-start upgrade new-card ssd old-ssd grow replace $(if $(filter 3f2e32f,$(EARLIER_RELEASE)),,$(K3S_TASKS))
 # AT keeps the binary of `make dist` from being rebuilt without its commit.
 release-check-host: release-prerequisites dist dist-test
-	$(MAKE) test-lab AT=$(STATIC) LAST_RELEASE=$(EARLIER_RELEASE)
+	$(MAKE) soak-lab AT=$(STATIC) LAST_RELEASE=$(EARLIER_RELEASE) TASKS="$(EARLIER_TASKS)"
 release-check-package: release-prerequisites dist package-test recovery-test
 release-check-system: release-prerequisites test-system-slow
 release-check-lab: release-prerequisites dist

@@ -57,16 +57,14 @@ test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board
 test-kubeadm: static ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
 	tests/kubeadm/run.sh $(STATIC) init objects snapshot power-cut
 
-# These tasks start with `k3s switch`, which 0.3.0 lacks.
-K3S_TASKS := k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-rotation k3s-new-card
-test-lab: TASKS = quick-start upgrade new-card ssd old-ssd grow replace $(if $(filter 3f2e32f,$(LAST_RELEASE)),,$(K3S_TASKS))
+test-lab: TASKS = quick-start upgrade new-card grow
 test-lab: soak-lab ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
 
-test-switch: SCENARIOS = etcd servers-failures
-test-switch switch-oracles: SWITCH_ORACLES = kine etcd36
-test-switch: soak-switch ## Switch one and three k3s servers from etcd to Bramble, and undo that; needs root
-switch-oracles: toolchain-go
-	tests/oracle/build.sh $(SWITCH_ORACLES)
+SWITCH_SUITE = tests/lab/switch.sh $(TARGET_DIR)/switch/dist/*.deb $(SCENARIOS)
+# These scenarios need neither kine nor an older etcd, which take minutes to build.
+test-switch: SCENARIOS = from-etcd servers-etcd37
+test-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube) ## Switch one k3s server from etcd to Bramble, and three there and back; needs root
+	$(SWITCH_SUITE)
 
 # Long suites, by their gate. `make release-check` runs these whole,
 RELEASE_SUITES := clients guards lab switch kube
@@ -133,10 +131,9 @@ soak-lab: $(if $(AT),,static) oracle last-package
 	rm -rf $(TARGET_DIR)/lab/dist
 	CARGO_TARGET_DIR=$(TARGET_DIR)/lab $(PACK_NATIVE) $(or $(AT),$(STATIC))
 	tests/lab/run.sh $(TARGET_DIR)/lab/dist/*.deb $(LAST_PACKAGE) $(TASKS)
-SWITCH_ORACLES = kine etcd35 etcd36
 soak-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube)
-	tests/oracle/build.sh $(SWITCH_ORACLES)
-	tests/lab/switch.sh $(TARGET_DIR)/switch/dist/*.deb $(SCENARIOS)
+	tests/oracle/build.sh kine etcd35 etcd36
+	$(SWITCH_SUITE)
 # The suite preloads a library, which the static binary would ignore. `--examples` selects the features of the black-box tests' binary.
 switch-package: toolchain
 	$(CARGO) build --locked --profile test --bin bramble --examples

@@ -9,9 +9,9 @@ set -Eeuo pipefail
 here=$(dirname "$(realpath "$0")")
 etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
 kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
-all=(quick-start checklist sqlite etcd fresh bloated refusals rollback-sqlite rollback-etcd
+all=(quick-start checklist sqlite from-etcd etcd fresh bloated refusals rollback-sqlite rollback-etcd
     kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd
-    servers-etcd35 servers-etcd36 servers-failures servers-power-cuts servers-by-hand servers-dead-board)
+    servers-etcd35 servers-etcd36 servers-etcd37 servers-failures servers-power-cuts servers-by-hand servers-dead-board)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
 # shellcheck source=tests/lab/owner.sh
@@ -36,11 +36,18 @@ create_pki() (
 [ -f "${1:-}" ] || fail "usage: switch.sh PACKAGE.deb [SCENARIO...], with scenarios from: ${all[*]}"
 scenarios=("${@:2}")
 ((${#scenarios[@]})) || scenarios=("${all[@]}")
+oracles=(etcd etcdctl etcdutl)
 for scenario in "${scenarios[@]}"; do
     [[ " ${all[*]} " == *" $scenario "* ]] || fail "unknown scenario: $scenario"
+    case $scenario in
+    from-etcd | servers-etcd37) ;;
+    servers-etcd35 | servers-power-cuts) oracles+=(etcd35) ;;
+    servers-*) oracles+=(etcd36) ;;
+    *) oracles+=(kine) ;;
+    esac
 done
 ((EUID == 0)) || fail "this suite needs root"
-for tool in mmdebstrap systemd-nspawn jq openssl cc "$etcd_bin"/{etcd,etcdctl,kine} "$kube_bin"/{kube-apiserver,kubectl}; do
+for tool in mmdebstrap systemd-nspawn jq openssl cc "${oracles[@]/#/$etcd_bin/}" "$kube_bin"/{kube-apiserver,kubectl}; do
     command -v "$tool" >/dev/null || fail "this suite needs $tool"
 done
 isolate "$@"

@@ -103,6 +103,14 @@ scenario_servers_etcd36() {
     there_and_back etcd36 pi3
 }
 
+scenario_servers_etcd37() {
+    set_up_servers etcd no-apiserver
+    while_writing on laptop "$SWITCH_ALL"
+    check_servers external
+    while_writing on laptop "$LEAVE_ALL"
+    check_servers etcd
+}
+
 check_refusals_of_servers() {
     refused laptop "bramble k3s switch ${BOARDS% *} --ssh --yes" 'pi3=10.77.1.13 is a member too'
     refused laptop "bramble k3s switch $BOARDS again=10.77.0.2 --ssh --yes" 'again'

@@ -203,7 +203,7 @@ create_old_node() {
         kubectl create -f -
 }
 
-scenario_etcd() {
+scenario_from_etcd() {
     set_up_k3s etcd
     said 'another server uses port 2379'
     create_kubernetes_objects on-etcd
@@ -219,6 +219,10 @@ scenario_etcd() {
     check_switched
     checksums $SERVER/db/etcd | diff "$box/old" - || fail "the switch should not change etcd's files"
     check_kubernetes on-bramble
+}
+
+scenario_etcd() {
+    scenario_from_etcd
     on pi1 "$LEAVE"
     check_left
     check_kubernetes on-sqlite
