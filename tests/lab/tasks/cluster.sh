@@ -202,6 +202,7 @@ task_purge_member() {
 # k3s's endpoints follow a board that leaves and returns.
 task_remove_add() {
     rehearsed laptop 'bramble cluster remove pi3 --ssh'
+    fails pi3 'sudo bramble status' 'bramble.service is turned off'
     members=(pi1 pi2)
     check_data
     ! as_root pi1 grep -F "$(address pi3)" /run/k3s/flags || fail "k3s should have dropped pi3"

@@ -190,6 +190,7 @@ task_k3s_agent() {
 task_k3s_purge() {
     on pi1 'sudo dpkg --purge bramble'
     said 'sudo bramble k3s leave'
+    said 'after a purge, first run: sudo bramble restore'
     install_package pi1
     fails pi1 'sudo bramble status' 'sudo bramble restore'
     on pi1 'sudo bramble restore --yes'

@@ -172,6 +172,8 @@ scenario_checklist() {
     changes_nothing checklist_step 5 /mnt/usb/bramble/pi1
     checklist_step 6 '"last-write" deleted'
     check_uses sqlite
+    on pi1 'sudo dpkg --purge bramble'
+    ! grep -E 'Error:|WARNING' "$box/output" || fail "a purge after leave should alarm nobody"
 }
 
 scenario_sqlite() {
