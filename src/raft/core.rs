@@ -184,7 +184,7 @@ pub struct Core {
 pub(super) enum Role {
     Follower { leader: Option<MemberId> },
     PreCandidate { votes: Votes },
-    Candidate { votes: Votes },
+    Candidate { votes: Votes, forced: bool },
     Leader(Box<Leader>),
 }
 

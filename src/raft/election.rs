@@ -267,7 +267,7 @@ impl Core {
         let mut votes = Votes::default();
         votes.cast(self.config.id, true);
         let won = votes.outcome(&self.conf.voters) == Outcome::Won;
-        self.set_role(Role::Candidate { votes });
+        self.set_role(Role::Candidate { votes, forced });
         if won {
             return self.become_leader();
         }
@@ -329,7 +329,7 @@ impl Core {
     }
 
     fn handle_vote_response(&mut self, from: MemberId, granted: bool) {
-        let Role::Candidate { votes } = &mut self.role else { return };
+        let Role::Candidate { votes, .. } = &mut self.role else { return };
         votes.cast(from, granted);
         match votes.outcome(&self.conf.voters) {
             Outcome::Won => self.become_leader(),

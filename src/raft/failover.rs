@@ -47,7 +47,7 @@ impl Core {
             self.failover.yield_steps -= 1;
             return;
         }
-        let (Role::PreCandidate { votes } | Role::Candidate { votes }) = &self.role else {
+        let (Role::PreCandidate { votes } | Role::Candidate { votes, .. }) = &self.role else {
             // The candidate that has this member's vote may be waiting for a slow disk.
             let awaits_candidate = self.failover.last.term < self.term && self.vote.is_some_and(|vote| vote != self.config.id);
             if !awaits_candidate {
@@ -66,8 +66,10 @@ impl Core {
         } else if self.term_is_durable() {
             let last = self.log.last();
             let commit = self.log.safe_commit_id();
+            // A voter that still follows the former leader ignores any other request of a transfer's target.
+            let forced = matches!(self.role, Role::Candidate { forced: true, .. });
             for voter in silent {
-                self.send_then(voter, Body::Vote { last, forced: false, commit });
+                self.send_then(voter, Body::Vote { last, forced, commit });
             }
         }
     }
