@@ -98,7 +98,7 @@ impl EventLoop {
         }
         self.failover.on_leadership_changed(self.now(), &self.core);
         self.forwarding.on_leader_changed(leadership.leader);
-        self.leader.poll_transfer(self.now(), &self.core);
+        self.transfer.poll(self.now(), &self.core);
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Fault> {

@@ -1,13 +1,12 @@
-//! Leader changes, the duties of a new leader, and leadership transfer (Raft thesis §3.10).
+//! Leader changes, and the duties of a new leader.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::contacts::Contacts;
-use crate::error::{Error, Fault};
+use crate::error::Error;
 use crate::metrics;
-use crate::raft::{Core, Event, Leadership, MemberId, Term};
-use crate::server::io::PeerIo;
+use crate::raft::{Core, Leadership, Term};
 use crate::server::message::{Responder, respond};
 use crate::server::shared::Shared;
 
@@ -35,15 +34,8 @@ pub(super) struct LeaderState {
     leader_since: Option<Duration>,
     /// Requests waiting for this leader to be established, with their start times.
     waiters: Vec<(Duration, Responder<()>)>,
-    transfer: Option<Transfer>,
     /// Until when an earlier leader that runs release 0.1.0 may renew leases.
     foreign_renewals_until: Duration,
-}
-
-struct Transfer {
-    to: MemberId,
-    deadline: Duration,
-    responder: Responder<()>,
 }
 
 impl LeaderState {
@@ -55,7 +47,6 @@ impl LeaderState {
             leaderless_since: None,
             leader_since: None,
             waiters: Vec::new(),
-            transfer: None,
             foreign_renewals_until: Duration::ZERO,
         }
     }
@@ -174,58 +165,6 @@ impl LeaderState {
             Some(_) if !is_connected => Error::TimeoutConnectionLost,
             _ => Error::Timeout,
         }
-    }
-
-    pub fn is_transferring(&self) -> bool {
-        self.transfer.is_some()
-    }
-
-    /// Starts a leadership transfer to the voter `to`. Without a target, picks the active voter with
-    /// the longest log, preferring those that accept peer requests.
-    pub fn transfer(
-        &mut self,
-        to: Option<MemberId>,
-        responder: Responder<()>,
-        core: &mut Core,
-        contacts: &Contacts,
-        peers: &dyn PeerIo,
-    ) -> Result<(), Fault> {
-        let conf = core.conf();
-        let best = || {
-            let others = core.matched().filter(|(member, _)| conf.is_voter(*member) && contacts.is_active(*member));
-            others.max_by_key(|(member, matched)| (peers.can_reach(*member), *matched)).map(|(member, _)| member)
-        };
-        let result = match to.or_else(best) {
-            _ if !core.is_leader() => Err(Error::NotLeader),
-            Some(to) if to == core.id() => Ok(()),
-            Some(to) if conf.is_voter(to) => {
-                log::info!(to:% = to; "starting leadership transfer");
-                let deadline = self.now() + self.election_timeout;
-                if let Some(earlier) = self.transfer.replace(Transfer { to, deadline, responder }) {
-                    respond(earlier.responder, Err(Error::TransferTimeout));
-                }
-                return core.step(Event::Transfer(to));
-            }
-            _ => Err(Error::BadLeaderTransferee),
-        };
-        respond(responder, result);
-        Ok(())
-    }
-
-    /// Finishes the transfer if its target has become the leader or its deadline has passed.
-    pub fn poll_transfer(&mut self, now: Duration, core: &Core) {
-        let finished = self.transfer.take_if(|transfer| core.leader() == Some(transfer.to) || now >= transfer.deadline);
-        let Some(Transfer { to, deadline, responder }) = finished else { return };
-        let succeeded = core.leader() == Some(to);
-        log::info!(to:% = to; "leadership transfer {}", if succeeded { "finished" } else { "timed out" });
-        respond(responder, if succeeded && now < deadline { Ok(()) } else { Err(Error::TransferTimeout) });
-    }
-
-    /// Cancels a transfer to a member whose process has exited. This member remains the leader.
-    pub fn abort_transfer_to(&mut self, member: MemberId, core: &mut Core) -> Result<(), Fault> {
-        let Some(transfer) = self.transfer.take_if(|transfer| transfer.to == member) else { return Ok(()) };
-        respond(transfer.responder, Err(Error::TransferTimeout));
-        core.step(Event::Transfer(core.id()))
     }
 
     fn now(&self) -> Duration {

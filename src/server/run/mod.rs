@@ -31,8 +31,8 @@ mod settings;
 mod snapshots;
 mod space;
 mod stalls;
-mod step_down;
 mod tick;
+mod transfer;
 mod unchanged;
 
 use std::sync::Arc;
@@ -76,8 +76,8 @@ use space::disk_space::DiskSpace;
 use space::reclaim::Reclaim;
 use space::rescue::Rescue;
 use stalls::Stalls;
-use step_down::StepDown;
 use tick::Ticker;
+use transfer::{LeadershipTransfer, MemberFacts};
 
 /// Drives one member's Raft core and state machine.
 pub(super) struct EventLoop {
@@ -110,7 +110,7 @@ pub(super) struct EventLoop {
     failover: Failover,
     presence: Presence,
     disk_space: DiskSpace,
-    step_down: StepDown,
+    transfer: LeadershipTransfer,
     consistency: ConsistencyCheck,
 
     // Periodic work.
@@ -173,7 +173,7 @@ impl EventLoop {
             failover: Failover::new(&settings),
             presence: Presence::new(shared.clone(), &settings, now, ready),
             disk_space: DiskSpace::default(),
-            step_down: StepDown::default(),
+            transfer: LeadershipTransfer::new(settings.election_timeout),
             consistency: ConsistencyCheck::new(shared.clone(), &settings, now),
             ticker: Ticker::new(now),
             compactor,
@@ -406,7 +406,7 @@ impl EventLoop {
 
     fn on_peer_down(&mut self, member: MemberId) -> Result<(), Fault> {
         self.contacts.mark_down(member);
-        self.leader.abort_transfer_to(member, &mut self.core)?;
+        self.transfer.abort_to(member, &mut self.core)?;
         match self.core.leader() == Some(member) {
             true if self.failover.is_watching() => self.core.suspect_leader(),
             true => self.core.step(Event::NoLeader)?,
@@ -517,7 +517,7 @@ impl EventLoop {
             // Let the next leader propose it. A leader that removes itself may be the only member that
             // knows of the commit, and in a cluster of two the other would wait forever for its vote.
             self.reconfig.defer(at, change, responder);
-            return if self.leader.is_transferring() { Ok(()) } else { self.transfer_leadership(None, oneshot::channel().0) };
+            return if self.transfer.is_running() { Ok(()) } else { self.transfer_leadership(None, oneshot::channel().0) };
         }
         match self.proposals.propose_change(&mut self.core, change.encode(), at, responder) {
             Ok(()) => {}
@@ -528,7 +528,9 @@ impl EventLoop {
     }
 
     fn transfer_leadership(&mut self, to: Option<MemberId>, responder: Responder<()>) -> Result<(), Fault> {
-        self.leader.transfer(to, responder, &mut self.core, &self.contacts, &*self.io.peers)
+        let facts =
+            MemberFacts { shared: &self.shared, contacts: &self.contacts, disk_space: &self.disk_space, peers: &*self.io.peers };
+        self.transfer.start(self.now(), to, responder, &mut self.core, facts)
     }
 
     /// Whether no other member can rely on this member's log. Relaxed durability requires this: a member

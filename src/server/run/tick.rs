@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 
+use super::transfer::MemberFacts;
 use super::{EventLoop, Settings, leases};
 use crate::error::{Error, Fault};
 use crate::host;
@@ -45,11 +46,10 @@ impl EventLoop {
             metrics::LATE_HEARTBEATS.inc();
         }
         self.core.step(Event::Tick)?;
-        let steps = self.step_down.tick(now, &self.core, &self.shared);
-        self.time_out_requests(now, if steps.fails_requests { self.settings.tick } else { self.settings.request_timeout });
+        self.time_out_requests(now);
         self.reconfig.sample_connections(now, &self.core, &*self.io.peers);
         self.retry_membership_changes(now)?;
-        self.leader.poll_transfer(now, &self.core);
+        self.transfer.poll(now, &self.core);
         self.consistency.tick(now, &self.core, &mut self.forwarding, &mut self.io)?;
         self.scrubs.tick(now, &mut self.core, &mut self.checkpoints, &self.io)?;
         self.donor.expire(now);
@@ -57,7 +57,9 @@ impl EventLoop {
         self.outgoing.report_finished(now, &mut self.core)?;
         self.offer_snapshot()?;
         self.check_resources(now);
-        self.hand_over(now, steps.transfers_leadership)?;
+        let facts =
+            MemberFacts { shared: &self.shared, contacts: &self.contacts, disk_space: &self.disk_space, peers: &*self.io.peers };
+        self.transfer.tick(now, &mut self.core, facts)?;
         let mut rescue = None;
         if self.settings.auto_disarm_nospace {
             rescue = self.rescue.tick(now, &self.shared, self.core.is_leader());
@@ -88,7 +90,8 @@ impl EventLoop {
         Ok(())
     }
 
-    fn time_out_requests(&mut self, now: Duration, timeout: Duration) {
+    fn time_out_requests(&mut self, now: Duration) {
+        let timeout = self.settings.request_timeout;
         let cause = self.leader.timeout_cause(&self.core, &self.contacts);
         self.proposals.time_out(now, timeout, &cause);
         self.forwarding.time_out(now, timeout, &cause);
@@ -115,7 +118,7 @@ impl EventLoop {
             return;
         }
         let has_peers = self.core.conf().members().any(|member| member != self.core.id());
-        if self.disk_space.set_full(has_peers && self.shared.admission.is_disk_full(), now) {
+        if self.disk_space.set_full(has_peers && self.shared.admission.is_disk_full()) {
             self.reclaim_wal();
         }
         self.core.apply_ahead(if has_peers && self.shared.admission.had_space_to_apply_ahead() {
@@ -136,24 +139,6 @@ impl EventLoop {
         if has_peers && self.shared.wal_progress.stall().is_none() && self.shared.admission.needs_memory_sample() {
             self.io.checkpointer.submit(Job::SampleMemory);
         }
-    }
-
-    /// Transfers leadership if that `is_urgent`, or the disk has been full for a while.
-    fn hand_over(&mut self, now: Duration, is_urgent: bool) -> Result<(), Fault> {
-        if !self.core.is_leader() || !self.disk_space.is_transfer_due(now, self.leader.leader_age(), is_urgent) {
-            return Ok(());
-        }
-        let is_fit = |member| {
-            let contact = self.shared.health.members.contact(member, now);
-            self.io.peers.can_reach(member) && !contact.is_unavailable && !contact.is_disk_stalled
-        };
-        let Some(to) = self.disk_space.pick_successor(now, &self.core, &self.contacts, is_fit) else { return Ok(()) };
-        if self.shared.admission.was_disk_full() {
-            log::warn!(to:% = to; "the disk is full: transferring leadership to a member with free space");
-        } else {
-            log::warn!(to:% = to; "this member cannot keep up: transferring leadership");
-        }
-        self.transfer_leadership(Some(to), oneshot::channel().0)
     }
 
     /// Requests a WAL sync if relaxed writes would exceed `--relaxed-interval` by the next tick.
