@@ -13,6 +13,7 @@ use crate::raft::{Index, MemberId, Term};
 #[derive(Default)]
 pub(super) struct RaftStatus {
     term: AtomicU64,
+    campaign_term: AtomicU64,
     committed: AtomicU64,
     applied: AtomicU64,
     /// 0 if no leader is known.
@@ -26,11 +27,26 @@ pub(super) struct RaftStatus {
 
 impl RaftStatus {
     pub fn new(term: Term, committed: Index, applied: Index) -> RaftStatus {
-        RaftStatus { term: term.0.into(), committed: committed.0.into(), applied: applied.0.into(), ..RaftStatus::default() }
+        RaftStatus {
+            term: term.0.into(),
+            campaign_term: term.0.into(),
+            committed: committed.0.into(),
+            applied: applied.0.into(),
+            ..RaftStatus::default()
+        }
     }
 
     pub fn term(&self) -> Term {
         Term(self.term.load(Ordering::Relaxed))
+    }
+
+    /// An upper bound on the terms in which this member has been a candidate.
+    pub fn campaign_term(&self) -> Term {
+        Term(self.campaign_term.load(Ordering::SeqCst))
+    }
+
+    pub fn set_campaign_term(&self, term: Term) {
+        self.campaign_term.store(term.0, Ordering::SeqCst);
     }
 
     pub fn leader(&self) -> Option<MemberId> {

@@ -249,6 +249,7 @@ impl Handle {
             has_headroom: self.shared.admission.had_headroom(),
             used_bytes: self.used_bytes(),
             mean_sync_us: self.shared.health.syncs.counts().mean_us(),
+            campaign_term: Some(self.shared.raft.campaign_term().0),
             protection: Some(Protection::own(&self.shared.health.setup)),
             defrag: self.shared.health.defrag.load(Ordering::Relaxed),
         }

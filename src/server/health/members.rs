@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::protection::{BackupPlace, Protection};
-use crate::raft::MemberId;
+use crate::raft::{MemberId, Term};
 use crate::server::waiting::WaitReport;
 
 /// A `PeerQuestion` with only field 100, set to true. An earlier release ignores the field, and responds with no fields.
@@ -60,6 +60,9 @@ pub(crate) struct HealthAnswer {
     /// The mean duration of its recent syncs; 0 if there were too few.
     #[prost(uint64, tag = "113")]
     pub mean_sync_us: u64,
+    /// It has been a candidate in no later term.
+    #[prost(uint64, optional, tag = "114")]
+    pub campaign_term: Option<u64>,
 }
 
 /// How far a member is with an automatic defragmentation.
@@ -98,6 +101,8 @@ pub(crate) struct Contact {
     pub used_bytes: u64,
     /// Zero if it is unknown.
     pub mean_sync: Duration,
+    /// Any campaign of it in a later term has begun after this process did. `None` if it has not told.
+    pub earlier_campaign_term: Option<Term>,
     /// Present while it waits at startup.
     pub waiting: Option<WaitReport>,
 }
@@ -195,6 +200,7 @@ impl MemberTracker {
             has_headroom: answer.has_headroom,
             used_bytes: answer.used_bytes,
             mean_sync: Duration::from_micros(answer.mean_sync_us),
+            earlier_campaign_term: tracked.contact.earlier_campaign_term.or(answer.campaign_term.map(Term)),
             waiting: None,
             version: is_known.then_some(answer.version),
         };
@@ -272,11 +278,13 @@ mod tests {
             has_headroom: true,
             used_bytes: 4,
             mean_sync_us: 5,
+            campaign_term: Some(6),
         };
         assert_eq!(
             answer.encode_to_vec(),
             b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
-              \xea\x06\x0d\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05"
+              \xea\x06\x0d\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05\
+              \x90\x07\x06"
         );
         assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));
     }

@@ -72,6 +72,9 @@ impl LeaderState {
             (None, Some(leader)) => log::info!("lost leader {leader} at term {term}"),
             (None, None) => {}
         }
+        // This precedes the vote requests, which wait for the WAL.
+        let has_campaigned = core.hard_state().vote == Some(core.id());
+        status.set_campaign_term(if has_campaigned { core.term() } else { Term(core.term().0.saturating_sub(1)) });
         let previous = status.set_leader(leadership.term, leadership.leader);
         if leadership.leader.is_some() {
             if previous != leadership.leader {

@@ -63,10 +63,15 @@ impl VotePause {
         is_request
     }
 
-    /// Whether no other voter can use an old vote in `term`.
-    fn is_safe(&self, term: Term, core: &Core) -> bool {
-        let mut others = core.conf().voters.iter().filter(|voter| **voter != core.id());
-        others.all(|voter| self.last_terms.get(voter).is_some_and(|last| *last < term))
+    /// Whether no rival of the sender of `request` can use an old vote in its term. Followers send each other no Raft messages,
+    /// so their health reports count too.
+    fn is_safe(&self, request: &Message, core: &Core, shared: &Shared) -> bool {
+        let now = shared.host.clock.now();
+        let mut rivals = core.conf().voters.iter().filter(|voter| ![core.id(), request.from].contains(voter));
+        rivals.all(|voter| {
+            let reported = shared.health.members.contact(*voter, now).earlier_campaign_term;
+            reported.or(self.last_terms.get(voter).copied()).is_some_and(|last| last < request.term)
+        })
     }
 }
 
@@ -96,7 +101,7 @@ impl Presence {
             return false;
         }
         // A ready member has applied an entry that it proposed, so it knows the current voters.
-        pause.observe(message) && !(self.on_ready.is_none() && pause.is_safe(message.term, core))
+        pause.observe(message) && !(self.on_ready.is_none() && pause.is_safe(message, core, &self.shared))
     }
 
     /// Checks the sender of a connection or a message to a single-member cluster.
