@@ -21,6 +21,7 @@ use self_cell::self_cell;
 
 use super::ledger::PageLedger;
 use crate::error::Fault;
+use crate::host::disk_reads::ReadGuard;
 
 pub use error::WriteError;
 pub use reader::{ReadAhead, Reader};
@@ -101,6 +102,7 @@ impl Backend {
     /// # Errors
     /// Fails if the file could not be reopened earlier.
     pub fn size(&self) -> Result<Size, Fault> {
+        let _reading = ReadGuard::begin();
         let generation = self.generation()?;
         let env = generation.env();
         let stat = env.unnamed_database_stat();

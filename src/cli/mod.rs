@@ -4,6 +4,7 @@
 //! the command line cannot be parsed. The commands of [`ctl`] use etcdctl's exit codes.
 
 mod discovery;
+mod executors;
 mod ready;
 mod serve;
 mod systemd;

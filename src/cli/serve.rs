@@ -12,6 +12,7 @@ use futures_lite::{StreamExt, future};
 use smol::{Executor, channel};
 
 use super::discovery::discover;
+use super::executors::Executors;
 use super::systemd;
 use crate::api::http::{HttpEndpoints, MetricsEndpoints, PeerEndpoints};
 use crate::api::v3::{Api, Limits};
@@ -23,7 +24,6 @@ use crate::host::{self, Host};
 use crate::migrate;
 use crate::net::BoxFuture;
 use crate::net::local::AdvertisedHosts;
-use crate::net::poller::Poller;
 use crate::net::reach;
 use crate::net::resolver::Resolver;
 use crate::net::timers::{SystemTimers, Timers};
@@ -37,9 +37,6 @@ use crate::wal::Metered;
 
 /// How long in-flight requests may run after shutdown begins.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of client executor threads. On a small board, the event loop and the disk cannot
-/// keep more of them busy.
-const MAX_EXECUTORS: usize = 4;
 /// Size of smol's blocking pool on 32-bit targets. Each thread takes 2 MiB of address space, so the
 /// default of 500 would exhaust it.
 const BLOCKING_THREADS_32_BIT: NonZero<usize> = NonZero::new(32).unwrap();
@@ -81,12 +78,11 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
     progress::report(if is_new && config.initial_cluster.len() > 1 { "waiting for other members" } else { "opening the store" });
     progress::observe(systemd::status);
     let timers: Arc<dyn Timers> = Arc::new(SystemTimers::new(host.clock.clone()));
-    let executor = start_executor("peers")?;
+    let Executors { peers: executor, clients: executors } = Executors::start()?;
     let budgets = ProcessBudgets::for_limit(config.memory_limit);
     let members =
         ConnectionServer::with_budgets(Settings::for_peers(config), budgets.clone(), vec![executor.clone()], timers.clone());
     let acceptor = PeerAcceptor::new(sockets.peers, &members, executor.clone(), timers.clone());
-    let executors = start_executors()?;
     let connection_server = ConnectionServer::with_budgets(Settings::of(config), budgets, executors.clone(), timers.clone());
     let monitors = connection_server.for_monitors();
     let metrics = Arc::new(MetricsEndpoints::default());
@@ -366,22 +362,4 @@ fn hosts_of(url: &ListenUrl) -> Vec<String> {
         ListenAddr::Tcp(addr) => vec![addr.ip().to_string()],
         ListenAddr::Unix(_) => vec![localhost()],
     }
-}
-
-/// Starts the threads that serve client connections, each with its own executor. On a shared
-/// executor, a thread that finds work wakes another one, which dominates the cost of sequential
-/// requests.
-fn start_executors() -> Result<Vec<Arc<Executor<'static>>>, Fault> {
-    let threads = thread::available_parallelism().map_or(1, NonZero::get).min(MAX_EXECUTORS);
-    (0..threads).map(|n| start_executor(&format!("rpc-{n}"))).collect()
-}
-
-fn start_executor(name: &str) -> Result<Arc<Executor<'static>>, Fault> {
-    let executor = Arc::new(Executor::new());
-    let started = Poller::new().and_then(|poller| {
-        let executor = executor.clone();
-        thread::Builder::new().name(name.into()).spawn(move || poller.run(&executor))
-    });
-    started.map_err(|e| Fault::new(format!("cannot start an executor thread: {e}")))?;
-    Ok(executor)
 }

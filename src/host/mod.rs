@@ -14,6 +14,7 @@ mod compare;
 mod copy;
 pub(crate) mod crc32c;
 mod device;
+pub(crate) mod disk_reads;
 mod file_system;
 #[cfg(any(test, not(target_env = "gnu")))] // glibc builds compile it only for its tests
 mod heap;

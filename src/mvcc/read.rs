@@ -92,7 +92,7 @@ pub struct Rows {
     projection: Projection,
     backend: Arc<Backend>,
     reader: Option<Reader>,
-    _pin: Option<Pin>,
+    pin: Option<Pin>,
 }
 
 impl Rows {
@@ -104,6 +104,11 @@ impl Rows {
     /// Whether all rows have been consumed.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Whether the result has rows that are only in the checkpoint.
+    pub(crate) fn may_read_disk(&self) -> bool {
+        self.pin.is_some()
     }
 
     /// Bytes of memory that the remaining rows retain: the list itself and the rows that are not
@@ -195,7 +200,7 @@ impl Store {
             return Ok(Err(error));
         }
         let Selection { first, rest, projection, count, more, .. } = selection;
-        let rows = Rows { first, rest: rest.into_iter(), projection, backend, reader: None, _pin: pin };
+        let rows = Rows { first, rest: rest.into_iter(), projection, backend, reader: None, pin };
         Ok(Ok(RangeResult { revision, count: as_count(count), more, rows }))
     }
 }

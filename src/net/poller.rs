@@ -18,7 +18,7 @@ use std::future::pending;
 use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 
@@ -52,6 +52,8 @@ pub struct Poller {
     epoll: OwnedFd,
     waker: Arc<EventFdWaker>,
     sockets: Mutex<Slab<Arc<Readiness>>>,
+    /// Odd while the thread runs tasks. The thread that makes it even goes on to wait for the sockets, so only one ever does.
+    turn: AtomicU32,
 }
 
 /// Interrupts the thread's `epoll_wait` when one of its tasks is woken, from any thread.
@@ -93,18 +95,44 @@ impl Poller {
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         epoll::add(&epoll, &event, EventData::new_u64(WAKER_TOKEN), EventFlags::IN | EventFlags::ET)?;
         let waker = EventFdWaker { event, notified: AtomicBool::new(false), asleep: AtomicBool::new(false) };
-        Ok(Arc::new(Poller { epoll, waker: Arc::new(waker), sockets: Mutex::default() }))
+        Ok(Arc::new(Poller { epoll, waker: Arc::new(waker), sockets: Mutex::default(), turn: AtomicU32::new(0) }))
     }
 
     /// Runs the executor's tasks on the calling thread, forever.
     pub fn run(self: Arc<Poller>, executor: &Executor<'_>) -> Infallible {
+        self.run_until_replaced(executor);
+        unreachable!("no other thread knows this poller")
+    }
+
+    /// Identifies the current run of tasks; `None` while the thread waits for sockets.
+    pub(crate) fn busy_turn(&self) -> Option<u32> {
+        Some(self.turn.load(Ordering::Acquire)).filter(|turn| turn % 2 == 1)
+    }
+
+    /// Takes the place of the thread that is still in `turn`, if it is. That thread keeps the task that blocks it.
+    pub(crate) fn take_over(self: Arc<Poller>, turn: u32, executor: &Executor<'_>) {
+        if self.end_turn(turn) {
+            self.run_until_replaced(executor);
+        }
+    }
+
+    fn end_turn(&self, turn: u32) -> bool {
+        self.turn.compare_exchange(turn, turn.wrapping_add(1), Ordering::AcqRel, Ordering::Relaxed).is_ok()
+    }
+
+    /// Like [`Poller::run`], but returns once another thread has called [`Poller::take_over`].
+    pub(crate) fn run_until_replaced(self: Arc<Poller>, executor: &Executor<'_>) {
         CURRENT.with(|current| current.set(self.clone()).unwrap_or_else(|_| panic!("a thread has one poller")));
         let waker = Waker::from(self.waker.clone());
         let mut tasks = pin!(executor.run(pending::<Infallible>()));
         let mut events = Vec::with_capacity(MAX_EVENTS);
         loop {
             self.waker.notified.store(false, Ordering::SeqCst);
+            let turn = self.turn.fetch_add(1, Ordering::AcqRel).wrapping_add(1);
             let Poll::Pending = tasks.as_mut().poll(&mut Context::from_waker(&waker));
+            if !self.end_turn(turn) {
+                return;
+            }
             self.wait(&mut events);
         }
     }
@@ -287,6 +315,45 @@ mod tests {
         let run = executor.clone();
         thread::spawn(move || poller.run(&run));
         executor
+    }
+
+    #[test]
+    fn another_thread_serves_the_sockets_of_a_blocked_one() {
+        let executor = Arc::new(Executor::new());
+        let poller = Poller::new().unwrap();
+        let first = thread::spawn({
+            let poller = poller.clone();
+            let executor = executor.clone();
+            move || poller.run_until_replaced(&executor)
+        });
+        let mut echo = served(&executor, |mut socket| async move {
+            let mut byte = [0];
+            while socket.read_exact(&mut byte).await.is_ok() {
+                socket.write_all(&byte).await.unwrap();
+            }
+        });
+        let mut exchange = |byte| {
+            let mut bytes = [byte];
+            echo.write_all(&bytes).unwrap();
+            echo.read_exact(&mut bytes).unwrap();
+            assert_eq!(bytes, [byte]);
+        };
+        exchange(1);
+        let barrier = Arc::new(std::sync::Barrier::new(2));
+        let blocking = barrier.clone();
+        executor
+            .spawn(async move {
+                blocking.wait();
+                blocking.wait();
+            })
+            .detach();
+        barrier.wait();
+        let turn = poller.busy_turn().unwrap();
+        thread::spawn(move || poller.take_over(turn, &executor));
+        exchange(2);
+        barrier.wait();
+        first.join().unwrap();
+        exchange(3);
     }
 
     /// Runs `serve` on the executor with one end of a socket pair, and returns the other end.

@@ -16,6 +16,7 @@ use crate::api::validate::{self, PrecheckError};
 use crate::auth::Caller;
 use crate::error::{Error, Fault};
 use crate::grpc::{Code, Status};
+use crate::host::disk_reads;
 use crate::memory::Reservation;
 use crate::mvcc::{BudgetedResponse, RangeResult, ResponseReservation, Rows};
 use crate::net::timers::with_timeout;
@@ -233,6 +234,7 @@ async fn read_with<T>(
 where
     T: Send + 'static,
 {
+    let is_inline = is_inline && !(disk_reads::is_hung() && rows.may_read_disk());
     if !is_inline {
         // This bounds read transactions by the number of threads, not by the number of waiting
         // clients.
@@ -376,24 +378,23 @@ async fn run_txn(
     Ok(charge_if_large(ctx, encode::txn(&response), held))
 }
 
-/// Runs a read-only transaction, on the blocking pool if it has a `permit`.
+/// Runs a read-only transaction, on the blocking pool if it has a `permit` or the disk hangs.
 async fn read_txn(
     api: &Api,
     ctx: &RequestContext<'_>,
     request: TxnRequest,
     permit: Option<Permit>,
 ) -> Result<BudgetedResponse<TxnResponse>, RequestError> {
-    let is_serializable = validate::is_serializable(&request);
-    let Some(permit) = permit else {
-        if !is_serializable {
-            read_index(api, ctx).await?;
+    if !validate::is_serializable(&request) {
+        match permit {
+            // A permit holder must not wait for its client, so this skips the response budget.
+            Some(_) => api.server.read_index().await?,
+            None => read_index(api, ctx).await?,
         }
+    }
+    if permit.is_none() && !disk_reads::is_hung() {
         let check = |caller: &Caller| api.server.check_txn(caller, &request);
         return api.read_if_permitted(ctx, check, || std::future::ready(api.server.read_txn_local(&request))).await;
-    };
-    if !is_serializable {
-        // A permit holder must not wait for its client, so this skips the response budget.
-        api.server.read_index().await?;
     }
     let request = Arc::new(request);
     let server = api.server.clone();

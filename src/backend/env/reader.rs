@@ -13,6 +13,7 @@ use crate::backend::parts::{self, Joiner, Missing, may_be_split};
 use crate::backend::sigbus::in_lmdb;
 use crate::backend::table::{CRC_BYTES, Table, checksum_fault, hex, tree_key, verify_checksum};
 use crate::error::Fault;
+use crate::host::disk_reads::ReadGuard;
 use crate::metrics;
 
 /// The result of [`Backend::read_ahead`].
@@ -28,6 +29,7 @@ impl Backend {
     /// # Errors
     /// Fails if LMDB cannot start a read transaction, or if the meta page has lost that batch.
     pub fn reader(&self) -> Result<Reader, Fault> {
+        let _reading = ReadGuard::begin();
         loop {
             let (generation, txn) = self.read_txn()?;
             // `None` means that another batch was committed since the transaction began.
@@ -98,6 +100,7 @@ impl Reader {
     /// Fails if the row is corrupt.
     pub fn get(&mut self, table: Table, key: &[u8]) -> Result<Option<&[u8]>, Fault> {
         tree_key(table, key, &mut self.key);
+        let _reading = ReadGuard::begin();
         let Reader { txn, generation, version, key, rows, was_split, .. } = self;
         let path = generation.ledger.path();
         let found = in_lmdb(|| find(generation.tree(), txn, path, key, rows, was_split))?;
@@ -115,6 +118,7 @@ impl Reader {
     /// Fails if LMDB reports an error, or if the first part of a split row is corrupt.
     pub fn value_len(&mut self, table: Table, key: &[u8]) -> Result<Option<usize>, Fault> {
         tree_key(table, key, &mut self.key);
+        let _reading = ReadGuard::begin();
         in_lmdb(|| self.find_len())
     }
 
@@ -151,13 +155,17 @@ impl Reader {
     ) -> Result<(), Fault> {
         let mut low = Vec::new();
         tree_key(table, from, &mut low);
+        let _reading = ReadGuard::begin();
         let path = self.generation.ledger.path();
         let mut rows = Joiner::default();
         // LMDB's cursor would skip the rows that a stale page lacks.
         CheckedTree::of(&self.generation.ledger, &self.version)?.scan(&low, &[table as u8 + 1], &mut |key, stored| {
             let value = verify_checksum(key, stored).ok_or_else(|| checksum_fault(path, key))?;
             match rows.take(key, value).map_err(|missing| incomplete_row_fault(path, key, missing))? {
-                Some((key, value)) if key != SEAL_KEY => each(&key[1..], value),
+                Some((key, value)) if key != SEAL_KEY => {
+                    let _paused = ReadGuard::pause();
+                    each(&key[1..], value)
+                }
                 _ => Ok(true),
             }
         })?;
