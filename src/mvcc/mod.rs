@@ -27,6 +27,7 @@ mod key_range;
 mod key_set;
 mod key_tree;
 mod loader;
+mod prefetch;
 mod read;
 mod recent;
 mod revision;

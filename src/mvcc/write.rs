@@ -1,6 +1,7 @@
 //! Writes. A batch holds the write lock for several transactions, each of which creates at most one
 //! main revision.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLockWriteGuard};
 
@@ -12,6 +13,7 @@ use super::bulk::BULK_BYTES;
 use super::event::{EVENT_BYTES, Event, EventKind, Prev};
 use super::key_range::KeyRange;
 use super::key_set::KeySet;
+use super::prefetch::{self, Prefetch};
 use super::read::{StoreResult, key_value, revision_header, select_rows};
 use super::row::{encode_delete, parse_row};
 use super::state::{Change, Pruning, State};
@@ -19,7 +21,7 @@ use super::store::Store;
 use super::stored::RowSource;
 use super::txn::{self, LeaseExists, Path, Step};
 use crate::backend::{Backend, Reader};
-use crate::error::Error;
+use crate::error::{Error, Fault};
 use crate::metrics;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::response_op::Response;
@@ -33,7 +35,9 @@ const MIN_SHARED_BYTES: usize = if cfg!(test) { 2 * EVENT_BYTES } else { 32 * EV
 
 /// Exclusive access to the store. Dropping the batch releases the write lock.
 pub struct Batch<'s> {
-    state: RwLockWriteGuard<'s, State>,
+    state: WriteLock<'s>,
+    /// Whether the lock is released between two transactions while the second one's rows are read from the disk.
+    prefetches: bool,
     store: &'s Store,
     deletions: Deletions,
     backend: Arc<Backend>,
@@ -41,6 +45,23 @@ pub struct Batch<'s> {
     /// Whether a client of this member is waiting for the responses; true by default. If false,
     /// `prev_kv` values and ranges are not read, because another member responds.
     pub is_heard: bool,
+}
+
+/// The store's write lock. It is `None` only inside [`Batch::read_unlocked`].
+struct WriteLock<'s>(Option<RwLockWriteGuard<'s, State>>);
+
+impl Deref for WriteLock<'_> {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        self.0.as_ref().expect("the batch holds the lock")
+    }
+}
+
+impl DerefMut for WriteLock<'_> {
+    fn deref_mut(&mut self) -> &mut State {
+        self.0.as_mut().expect("the batch holds the lock")
+    }
 }
 
 /// The deletions of many keys in a batch.
@@ -69,15 +90,16 @@ impl Store {
     /// Starts a write batch, which holds the store's write lock. Only one caller may write, in Raft
     /// log order.
     pub fn batch(&self) -> Batch<'_> {
-        let state = self.state_mut();
+        let state = WriteLock(Some(self.state_mut()));
         let backend = state.backend.clone();
-        Batch { state, store: self, deletions: Deletions::default(), backend, reader: None, is_heard: true }
+        Batch { state, prefetches: false, store: self, deletions: Deletions::default(), backend, reader: None, is_heard: true }
     }
 
     /// Like [`Store::batch`], but the changes of a [bulk deletion](super::bulk) are incomplete. The caller must end the batch once
-    /// it [is full](Batch::is_full), and take the other keys from [`Batch::take_unlisted`].
+    /// it [is full](Batch::is_full), and take the other keys from [`Batch::take_unlisted`]. Readers may see the state between
+    /// two transactions.
     pub(crate) fn bounded_batch(&self) -> Batch<'_> {
-        Batch { deletions: Deletions { is_bounded: true, ..Deletions::default() }, ..self.batch() }
+        Batch { deletions: Deletions { is_bounded: true, ..Deletions::default() }, prefetches: true, ..self.batch() }
     }
 }
 
@@ -94,6 +116,25 @@ impl Batch<'_> {
 
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
         self.state.live(key).is_some()
+    }
+
+    /// Reads the rows that `collect` adds without the lock, so that a stalled disk blocks no reader. Call it before a
+    /// transaction's first write. No other thread changes a key meanwhile, so earlier checks stay valid.
+    #[inline]
+    fn prefetch(&mut self, collect: impl FnOnce(&mut Prefetch<'_>)) -> Result<(), Fault> {
+        let mut wanted = Prefetch { state: &self.state, is_heard: self.is_heard, rows: Vec::new() };
+        collect(&mut wanted);
+        let rows = wanted.rows;
+        if rows.is_empty() || !self.prefetches { Ok(()) } else { self.read_unlocked(&rows) }
+    }
+
+    fn read_unlocked(&mut self, rows: &[Revision]) -> Result<(), Fault> {
+        // A checkpoint may move rows out of memory meanwhile, which this reader would not see.
+        self.reader = None;
+        self.state.0 = None;
+        let result = prefetch::read(&self.backend, rows);
+        self.state.0 = Some(self.store.state_mut());
+        result
     }
 
     fn advance(&mut self, revision: i64) {
@@ -114,6 +155,7 @@ impl Batch<'_> {
         if let Err(error) = txn::check_put(&self.state, request, lease_exists) {
             return Ok(Err(error));
         }
+        self.prefetch(|rows| rows.add_put(request))?;
         self.transaction(|tx| tx.put(request))
     }
 
@@ -122,6 +164,7 @@ impl Batch<'_> {
     /// # Errors
     /// A fault if the checkpoint cannot be read.
     pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> StoreResult<WriteResult<DeleteRangeResponse>> {
+        self.prefetch(|rows| rows.add_delete(request))?;
         self.transaction(|tx| tx.delete_range(request))
     }
 
@@ -185,6 +228,7 @@ impl Batch<'_> {
     /// For the client: the error of the first invalid operation in the chosen branch, in which case
     /// nothing is changed. A fault if the checkpoint cannot be read.
     pub fn txn(&mut self, request: &TxnRequest, lease_exists: LeaseExists<'_>) -> StoreResult<WriteResult<TxnResponse>> {
+        self.prefetch(|rows| rows.add_compares(&request.compare))?;
         let path = {
             let mut source = RowSource { backend: &self.backend, reader: &mut self.reader };
             let path = txn::choose_path(&self.state, request, &mut source)?;
@@ -193,6 +237,7 @@ impl Batch<'_> {
             }
             path
         };
+        self.prefetch(|rows| rows.add_path(&path))?;
         let written = self.transaction(|tx| tx.run(&path))?;
         Ok(written.map(|mut written| {
             if let Ok(response) = &mut written.response {

@@ -1,6 +1,8 @@
 //! Handles Raft messages, requests and snapshots from other members. The transport calls these
 //! methods on its own threads.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_channel::oneshot;
 use prost::Message as _;
@@ -8,6 +10,7 @@ use prost::Message as _;
 use super::Handle;
 use crate::auth::{Access, AuthError};
 use crate::error::{Error, Fault};
+use crate::host::disk_reads;
 use crate::pb::etcdserverpb::{
     self as pb, ClusterState, HashKvResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, MemberListRequest, PeerAnswer,
     PeerQuestion,
@@ -26,6 +29,9 @@ use crate::server::waiting::{WaitReport, WaitState};
 /// The largest peer response in bytes. Every member accepts this much regardless of its
 /// `--max-request-bytes`. Only the key list of a lease can exceed it.
 pub const MAX_PEER_RESPONSE_BYTES: usize = 16 << 20;
+/// A leader refuses probes once a read of its disk has hung for this long. If the read blocks its event loop, the heartbeats
+/// stop too, and the followers elect another.
+const MAX_HUNG_READ: Duration = Duration::from_millis(500);
 
 impl Handle {
     /// Queues a Raft message without blocking. Under overload the message is dropped, which Raft
@@ -127,7 +133,7 @@ impl Handle {
             response.taken = self.accept_forwarded(request.proposals, Term(request.term)).await;
         } else if request.probe {
             // No lock and no event loop: a leader that is only busy must still respond.
-            if self.shared.raft.leader() != Some(self.member_id()) {
+            if self.shared.raft.leader() != Some(self.member_id()) || disk_reads::hung_for() >= MAX_HUNG_READ {
                 return Err(Error::NotLeader);
             }
             response.leader_term = self.shared.raft.term().0;
