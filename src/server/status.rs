@@ -150,6 +150,7 @@ impl Latch {
 
 /// Whether the member is still starting, disagrees with the others, has been removed, or is shutting down.
 pub(super) struct Lifecycle {
+    has_caught_up: AtomicBool,
     in_initial_check: AtomicBool,
     hash_mismatch: Mutex<Option<String>>,
     incomparable: Mutex<Vec<MemberId>>,
@@ -163,6 +164,7 @@ impl Lifecycle {
         let (sender, stopping) = channel::bounded(1);
         (
             Lifecycle {
+                has_caught_up: false.into(),
                 in_initial_check: false.into(),
                 hash_mismatch: Mutex::default(),
                 incomparable: Mutex::default(),
@@ -171,6 +173,15 @@ impl Lifecycle {
             },
             sender,
         )
+    }
+
+    /// Whether the member has applied every entry that was committed before it started.
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Acquire)
+    }
+
+    pub fn mark_caught_up(&self) {
+        self.has_caught_up.store(true, Ordering::Release);
     }
 
     /// Whether the initial corruption check is running. The member does not serve until it passes.

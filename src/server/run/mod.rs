@@ -135,7 +135,7 @@ pub(super) struct Parts {
     pub compactor: Compactor,
     /// The last entry that the checkpoint covers.
     pub applied: LogId,
-    /// Called once there is a leader and the cluster knows this member's attributes.
+    /// Called once the member has caught up with a leader, and the cluster knows its attributes.
     pub ready: Box<dyn FnOnce() + Send>,
 }
 

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_channel::oneshot;
+
 use super::leadership::LeaderState;
 use super::settings::Settings;
-use crate::error::{Fault, FaultKind, Verdict};
+use crate::error::{Error, Fault, FaultKind, Verdict};
 use crate::pb::etcdserverpb::{ClusterVersionSetRequest, MemberAttrSetRequest, MemberAttributes};
 use crate::raft::{Body, Core, MemberId, Message, Term};
 use crate::server::io::Io;
-use crate::server::message::Job;
+use crate::server::message::{Input, Job};
 use crate::server::shared::Shared;
 use crate::server::state::command::Command;
 
@@ -32,6 +34,8 @@ pub(super) struct Presence {
     election_timeout: Duration,
     /// When this member last proposed its attributes. It retries until they are applied.
     published_at: Option<Duration>,
+    /// The linearizable read by which a follower learns that it has caught up.
+    catch_up: Option<oneshot::Receiver<Result<(), Error>>>,
     /// Called when the member becomes ready; `None` afterwards.
     on_ready: Option<Box<dyn FnOnce() + Send>>,
     /// When to exit, if this member has been removed.
@@ -83,6 +87,7 @@ impl Presence {
             shared,
             election_timeout,
             published_at: None,
+            catch_up: None,
             on_ready: Some(on_ready),
             exit_at: None,
             vote_pause: settings.may_have_voted.then(pause),
@@ -100,7 +105,7 @@ impl Presence {
             self.vote_pause = None;
             return false;
         }
-        // A ready member has applied an entry that it proposed, so it knows the current voters.
+        // A ready member has caught up, so it knows the current voters.
         pause.observe(message) && !(self.on_ready.is_none() && pause.is_safe(message, core, &self.shared))
     }
 
@@ -123,11 +128,12 @@ impl Presence {
     }
 
     /// Proposes this member's name and client URLs, and a new cluster's version, until they are
-    /// applied. Then reports the member as ready.
+    /// applied. Reports the member as ready once it has also caught up.
     pub fn publish(&mut self, now: Duration, core: &Core, leader: &LeaderState, settings: &Settings, io: &Io) {
         if self.on_ready.is_none() || core.leader().is_none() {
             return;
         }
+        let has_caught_up = self.poll_catch_up(core, leader);
         let members = self.shared.state.members();
         let own = members.get(core.id());
         let is_published = own.is_some_and(|own| own.name == settings.name && own.client_urls == settings.client_urls);
@@ -137,7 +143,7 @@ impl Presence {
         if is_published && has_version {
             // A leader can serve only after it has applied its first entry.
             let can_serve = !core.is_leader() || leader.is_established(core);
-            if can_serve && !self.shared.lifecycle.in_initial_check() {
+            if has_caught_up && can_serve && !self.shared.lifecycle.in_initial_check() {
                 self.finish_replacement(io);
                 if let Some(on_ready) = self.on_ready.take() {
                     on_ready();
@@ -159,6 +165,25 @@ impl Presence {
         }
     }
 
+    /// Whether the member has applied the entries that were committed before its start. Until then, it would serve old data and
+    /// permissions, and a write that it forwards may return inside a snapshot, which has no response for it.
+    fn poll_catch_up(&mut self, core: &Core, leader: &LeaderState) -> bool {
+        let lifecycle = &self.shared.lifecycle;
+        match self.catch_up.as_mut().map(oneshot::Receiver::try_recv) {
+            _ if lifecycle.has_caught_up() => {}
+            _ if leader.is_established(core) => lifecycle.mark_caught_up(),
+            Some(Ok(Some(Ok(())))) => lifecycle.mark_caught_up(),
+            Some(Ok(None)) => {}
+            _ if core.is_leader() => self.catch_up = None,
+            None | Some(Ok(Some(Err(_))) | Err(oneshot::Canceled)) => {
+                let (responder, response) = oneshot::channel();
+                self.shared.inbox.push(Input::ReadIndex(responder));
+                self.catch_up = Some(response);
+            }
+        }
+        lifecycle.has_caught_up()
+    }
+
     /// Records the other members' peer URLs in the repair log, where they survive the loss of the checkpoint. A member that
     /// is still replaying the entries from before its own addition keeps the record as it is.
     pub fn record_peers(&self, io: &Io) {
@@ -175,7 +200,7 @@ impl Presence {
         io.checkpointer.submit(Job::SaveRepairLog);
     }
 
-    /// Ends a repair from the peers. A ready member has applied an entry that it proposed, and so everything before it.
+    /// Ends a repair from the peers. The member has caught up.
     fn finish_replacement(&self, io: &Io) {
         let mut record = self.shared.repairs.record();
         if record.replacement.take().is_some() {
