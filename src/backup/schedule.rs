@@ -29,8 +29,7 @@ const MIN_HANG_TIMEOUT: Duration = Duration::from_secs(10);
 /// This many early backups may be taken in a row, and then one per period. A destination that loses files must not get a stream of them.
 const EARLY_BURST: u32 = 5;
 const EARLY_PERIOD: Duration = Duration::from_secs(300);
-/// How long after startup the first backup waits for a peer's report, and for the catch-up that this shows to be needed.
-const PEER_REPORT_WAIT: Duration = Duration::from_secs(3);
+/// How long after startup the first backup waits for the member to catch up.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(600);
 
 /// Starts scheduled backups if `config` enables them. If they have a log, returns the handle that flushes it.
@@ -103,9 +102,7 @@ impl Schedule {
     /// Waits while the member lacks the cluster's data, unless a command asks. The leader's snapshot would fail a backup.
     fn await_catch_up(&mut self, member: &Handle) {
         let started = Instant::now();
-        let is_awaited =
-            |waited| member.is_behind().map_or(waited < PEER_REPORT_WAIT, |is_behind| is_behind && waited < CATCH_UP_WAIT);
-        while !self.is_requested && is_awaited(started.elapsed()) {
+        while !self.is_requested && member.is_catching_up() && started.elapsed() < CATCH_UP_WAIT {
             thread::sleep(POLL_INTERVAL);
             self.is_requested = self.requests.accept();
         }

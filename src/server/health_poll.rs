@@ -1,26 +1,27 @@
 //! Asks the other members for their health, on the transport's thread. The event loop takes no part.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 
+use super::availability::STEP;
 use super::handle::Handle;
 use super::health::{HEALTH_QUESTION, HealthAnswer};
 use crate::net::timers::Timers;
 use crate::transport::Links;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+/// The steps from one regular round of questions to the next, which make a second.
+const STEPS_PER_ROUND: u32 = 5;
 
 /// Runs until it is dropped.
 pub(super) async fn poll_members(own: Handle, links: Links, timers: Arc<dyn Timers>) {
     let started = timers.now();
-    loop {
-        timers.sleep(INTERVAL).await;
+    for step in (1..=STEPS_PER_ROUND).cycle() {
+        timers.sleep(STEP).await;
         let uptime = timers.now().saturating_sub(started);
-        let (members, committed) = own.start_health_round();
         own.update_availability();
+        let (members, committed) = own.start_health_round(step == STEPS_PER_ROUND);
         for member in members {
             // A question to a disconnected member would only add connection attempts.
             if !links.is_connected(member) {

@@ -102,6 +102,7 @@ impl ServerView for Handle {
         match (self.disk_stall(), self.absence()) {
             (Some(pending), _) => Some(format!("the disk has completed no write for {}s", pending.as_secs())),
             (None, Some(absence)) => Some(format!("this member is out of service because it {}", absence.describe())),
+            (None, None) if self.cannot_dial_leader() => Some("this member cannot connect to the leader".to_owned()),
             (None, None) => self.is_commit_stalled().then(|| "no write was committed within the request timeout".to_owned()),
         }
     }

@@ -79,7 +79,7 @@ async fn select_rows(
     ctx: &RequestContext<'_>,
     request: &RangeRequest,
 ) -> Result<(RangeResult, Option<Reservation>), RequestError> {
-    if !request.serializable {
+    if !request.serializable || api.server.is_catching_up() {
         read_index(api, ctx).await?;
     }
     // Without auth, a single key needs no further future. The epoch shows whether auth was enabled meanwhile.
@@ -385,7 +385,7 @@ async fn read_txn(
     request: TxnRequest,
     permit: Option<Permit>,
 ) -> Result<BudgetedResponse<TxnResponse>, RequestError> {
-    if !validate::is_serializable(&request) {
+    if !validate::is_serializable(&request) || api.server.is_catching_up() {
         match permit {
             // A permit holder must not wait for its client, so this skips the response budget.
             Some(_) => api.server.read_index().await?,

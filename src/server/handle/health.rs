@@ -236,6 +236,8 @@ impl Handle {
     /// This member's report to another. It waits for no I/O, because the network thread calls it.
     pub(super) fn health_answer(&self) -> HealthAnswer {
         let (committed, applied) = self.raft_indexes();
+        let cannot_dial_leader = self.cannot_dial_leader();
+        let has_usable_leader = self.leader().is_some() && !cannot_dial_leader;
         HealthAnswer {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             committed: committed.0,
@@ -245,8 +247,9 @@ impl Handle {
             can_send_state: self.shared.repairs.record().unrepaired().is_none(),
             asker_silence_ms: None,
             applies_cleanup: true,
-            is_unavailable: self.absence().is_some() || self.leader().is_none(),
-            has_headroom: self.shared.admission.had_headroom(),
+            is_unavailable: self.absence().is_some() || !has_usable_leader || !self.shared.lifecycle.has_caught_up(),
+            cannot_dial_leader,
+            has_headroom: self.shared.admission.had_headroom() && !self.shared.admission.is_nearly_backlogged(),
             used_bytes: self.used_bytes(),
             mean_sync_us: self.shared.health.syncs.counts().mean_us(),
             campaign_term: Some(self.shared.raft.campaign_term().0),
@@ -265,14 +268,21 @@ impl Handle {
     }
 
     /// Starts a round of health questions. Returns the members to ask, each of which needs a call of
-    /// [`Handle::on_health_answer`], and the index up to which they should have applied.
-    pub(in crate::server) fn start_health_round(&self) -> (Vec<MemberId>, u64) {
+    /// [`Handle::on_health_answer`], and the index up to which they should have applied. Unless the round `is_regular`,
+    /// only members that have never answered are asked.
+    pub(in crate::server) fn start_health_round(&self, is_regular: bool) -> (Vec<MemberId>, u64) {
         let tracker = &self.shared.health.members;
         let own = self.member_id();
         let mut members: Vec<MemberId> = self.members().iter().map(|member| member.id).collect();
-        tracker.set_members(&members, self.shared.host.clock.now());
+        let now = self.shared.host.clock.now();
+        tracker.set_members(&members, now);
         let committed = tracker.committed().max(self.shared.raft.committed().0);
-        self.on_health_answer(own, Some(self.health_answer()), committed);
+        if is_regular {
+            self.on_health_answer(own, Some(self.health_answer()), committed);
+            self.shared.admission.set_spare_quorum(self.shared.availability.peers().have_spare_quorum);
+        } else {
+            members.retain(|member| !tracker.contact(*member, now).has_answered);
+        }
         members.retain(|member| *member != own && tracker.claim_question(*member));
         (members, committed)
     }

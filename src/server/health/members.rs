@@ -17,6 +17,8 @@ pub(crate) const HEALTH_QUESTION: &[u8] = &[0xa0, 0x06, 0x01];
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// How long an answer shows that its sender serves. It outlasts one round of questions, but not two.
 const FRESH_FOR: Duration = Duration::from_millis(1800);
+/// A connection works in one direction only if a member has asked for this long, which is three rounds, without answering.
+const ONE_WAY_AFTER: Duration = Duration::from_millis(1800);
 /// How long a waiting member's report stays valid. Between two reports, it may run into two timeouts of the transport.
 const WAIT_REPORT_TTL: Duration = Duration::from_secs(15);
 
@@ -48,7 +50,7 @@ pub(crate) struct HealthAnswer {
     pub defrag: i32,
     #[prost(message, optional, tag = "109")]
     pub protection: Option<Protection>,
-    /// The responder has left service, or knows no leader.
+    /// The responder has left service, has not caught up since its start, or has no leader to which it can send requests.
     #[prost(bool, tag = "110")]
     pub is_unavailable: bool,
     /// It has disk space and memory to spare.
@@ -63,6 +65,9 @@ pub(crate) struct HealthAnswer {
     /// It has been a candidate in no later term.
     #[prost(uint64, optional, tag = "114")]
     pub campaign_term: Option<u64>,
+    /// It hears from its leader, but cannot connect to it.
+    #[prost(bool, tag = "115")]
+    pub cannot_dial_leader: bool,
 }
 
 /// How far a member is with an automatic defragmentation.
@@ -97,6 +102,7 @@ pub(crate) struct Contact {
     pub protection: Option<Protection>,
     pub applied: u64,
     pub is_unavailable: bool,
+    pub cannot_dial_leader: bool,
     pub has_headroom: bool,
     pub used_bytes: u64,
     /// Zero if it is unknown.
@@ -143,6 +149,8 @@ struct Tracked {
     is_asked: bool,
     /// Whether the last question had a response.
     is_answering: bool,
+    /// When it first and last sent its own question, in the series that it has sent since its last answer.
+    questions: Option<(Duration, Duration)>,
     /// When `contact.waiting` was reported.
     reported_at: Duration,
     /// The commit index in its last answer.
@@ -183,6 +191,7 @@ impl MemberTracker {
             tracked.target = (committed, now);
         }
         tracked.heard_at = now;
+        tracked.questions = None;
         tracked.committed = answer.committed;
         tracked.contact = Contact {
             silence: Duration::ZERO,
@@ -197,6 +206,7 @@ impl MemberTracker {
             protection: answer.protection,
             applied: answer.applied,
             is_unavailable: answer.is_unavailable,
+            cannot_dial_leader: answer.cannot_dial_leader,
             has_headroom: answer.has_headroom,
             used_bytes: answer.used_bytes,
             mean_sync: Duration::from_micros(answer.mean_sync_us),
@@ -209,7 +219,16 @@ impl MemberTracker {
     /// Records a question from `member`. Returns the time since that member last answered one itself.
     pub fn on_question(&self, member: MemberId, now: Duration) -> Option<Duration> {
         *self.asked_at() = Some(now);
+        if let Some(tracked) = self.lock().get_mut(&member) {
+            let series = tracked.questions.filter(|(_, last)| now < *last + FRESH_FOR);
+            tracked.questions = Some((series.map_or(now, |(first, _)| first), now));
+        }
         Some(self.contact(member, now)).filter(|contact| contact.has_answered).map(|contact| contact.silence)
+    }
+
+    /// Whether `member` reaches this one, which does not reach it. A dead member is not, because it asks nothing either.
+    pub fn is_one_way(&self, member: MemberId) -> bool {
+        self.lock().get(&member).and_then(|tracked| tracked.questions).is_some_and(|(first, last)| last >= first + ONE_WAY_AFTER)
     }
 
     pub fn was_asked(&self) -> bool {
@@ -279,14 +298,29 @@ mod tests {
             used_bytes: 4,
             mean_sync_us: 5,
             campaign_term: Some(6),
+            cannot_dial_leader: true,
         };
         assert_eq!(
             answer.encode_to_vec(),
             b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
               \xea\x06\x0d\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05\
-              \x90\x07\x06"
+              \x90\x07\x06\x98\x07\x01"
         );
         assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));
+    }
+
+    #[test]
+    fn member_is_one_way_only_while_it_keeps_asking_without_answering() {
+        const MEMBER: MemberId = MemberId(2);
+        let tracker = MemberTracker::default();
+        tracker.set_members(&[MEMBER], Duration::ZERO);
+        let ask = |second| {
+            tracker.on_question(MEMBER, Duration::from_secs(second));
+            tracker.is_one_way(MEMBER)
+        };
+        assert_eq!([1, 2, 60, 61, 62].map(ask), [false, false, false, false, true]);
+        tracker.on_answer(MEMBER, Some(HealthAnswer::default()), 0, Duration::from_secs(62));
+        assert!(!ask(63));
     }
 
     #[test]

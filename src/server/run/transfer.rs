@@ -9,6 +9,7 @@ use super::space::disk_space::DiskSpace;
 use super::unchanged::Unchanged;
 use crate::error::{Error, Fault};
 use crate::raft::{Core, Event, Index, MemberId, PersistSeq, Term};
+use crate::server::health::Contact;
 use crate::server::io::PeerIo;
 use crate::server::message::{Responder, respond};
 use crate::server::shared::Shared;
@@ -21,6 +22,8 @@ const DISK_FULL_DELAY: Duration = Duration::from_secs(5);
 /// Intervals between automatic attempts. They are long because a transfer blocks proposals.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(20);
+/// For this long after an election, the health reports may be about the former leader.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// Largest log lag of a leadership transfer target, in entries.
 const MAX_TRANSFER_LAG: u64 = 1000;
 
@@ -32,6 +35,8 @@ pub(super) struct LeadershipTransfer {
     oldest_persist: Unchanged<PersistSeq>,
     /// The term in which this member leads with a full disk.
     full_term: Unchanged<Term>,
+    /// The term in which it leads.
+    led_term: Unchanged<Term>,
 }
 
 struct Running {
@@ -48,6 +53,8 @@ enum Reason {
     OutOfService,
     /// The leader cannot apply entries ahead of its stuck WAL for much longer.
     WalStuck,
+    /// No follower can forward requests to it.
+    NotDialable,
     DiskFull,
 }
 
@@ -78,6 +85,7 @@ impl LeadershipTransfer {
             attempted_at: None,
             oldest_persist: Unchanged::default(),
             full_term: Unchanged::default(),
+            led_term: Unchanged::default(),
         }
     }
 
@@ -94,7 +102,9 @@ impl LeadershipTransfer {
         }
         let Some(Successor { is_fit: true, id: to, .. }) = best_successor(now, core, facts) else { return Ok(()) };
         self.attempted_at = Some(now);
-        if facts.shared.admission.was_disk_full() {
+        if reason == Reason::NotDialable {
+            log::warn!(to:% = to; "the followers cannot connect to this member's peer URL: transferring leadership");
+        } else if facts.shared.admission.was_disk_full() {
             log::warn!(to:% = to; "the disk is full: transferring leadership to a member with free space");
         } else {
             log::warn!(to:% = to; "this member cannot keep up: transferring leadership");
@@ -106,6 +116,7 @@ impl LeadershipTransfer {
         let is_stuck = self.oldest_persist.observe(core.oldest_outstanding(), now, STUCK_AFTER);
         let full_term = (core.is_leader() && facts.disk_space.is_full()).then(|| core.term());
         let stays_full = self.full_term.observe(full_term, now, DISK_FULL_DELAY);
+        let is_settled = self.led_term.observe(core.is_leader().then(|| core.term()), now, REPORT_DELAY);
         if !core.is_leader() {
             return None;
         }
@@ -115,9 +126,12 @@ impl LeadershipTransfer {
         let is_near_limit = is_held_up || core.is_lead_half_used() || shared.admission.is_nearly_backlogged();
         // Of two voters, each is needed for every commit, whichever leads.
         let is_dispensable = core.conf().voters.len() > 2;
+        let others = shared.other_voters();
+        let is_dialable = others.iter().any(Contact::is_serving) || !others.iter().any(|other| other.cannot_dial_leader);
         let reasons = [
             (Reason::OutOfService, is_dispensable && shared.availability.absence().is_some()),
             (Reason::WalStuck, is_dispensable && is_stuck && core.is_outpaced() && is_near_limit),
+            (Reason::NotDialable, is_settled && !is_dialable),
             (Reason::DiskFull, stays_full),
         ];
         reasons.into_iter().find_map(|(reason, holds)| holds.then_some(reason))
@@ -177,7 +191,7 @@ fn best_successor(now: Duration, core: &Core, facts: MemberFacts<'_>) -> Option<
         let is_connected = facts.peers.can_reach(id);
         let is_current = matched.0 + MAX_TRANSFER_LAG >= core.committed().0;
         let has_working_disk = !facts.disk_space.is_peer_full(id) && !report.is_disk_stalled;
-        let would_serve = !report.is_unavailable;
+        let would_serve = !report.is_unavailable || report.cannot_dial_leader;
         Successor { is_fit: is_connected && is_current && has_working_disk && would_serve, is_connected, matched, id }
     };
     active.map(describe).max()

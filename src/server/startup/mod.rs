@@ -181,7 +181,9 @@ impl Server {
             }
         };
         match waited {
-            Ok(()) => {}
+            // The member may have left service during its catch-up.
+            Ok(()) => handle.update_availability(),
+            Err(RecvTimeoutError::Timeout) if handle.is_catching_up() => {}
             // Requests that need no leader are served anyway.
             Err(RecvTimeoutError::Timeout) => {
                 log::warn!("no leader yet: too few members are reachable, or they are still starting")

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use crate::config::OnCorruption;
-use crate::server::availability::Absence;
 use crate::server::message::Job;
 use crate::server::repair_log::is_recent;
 use crate::server::run::settings::Settings;
@@ -79,7 +78,7 @@ impl Reclaim {
         // Without checkpoints, applying entries is no progress.
         let position = match admission.is_checkpoint_full() {
             true => Some(0),
-            false => (absence == Absence::Behind && shared.wal_progress.pending_for().is_zero()).then(|| shared.raft.applied().0),
+            false => (absence.lacks_entries() && shared.wal_progress.pending_for().is_zero()).then(|| shared.raft.applied().0),
         };
         let position = position.filter(|_| may_exchange && sizes.favour_exchange() && !shared.storage.is_receiving());
         if !self.stuck.observe(position, now, PATIENCE) {
