@@ -37,6 +37,8 @@ use crate::wal::Metered;
 
 /// How long in-flight requests may run after shutdown begins.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the requests in flight may take to finish at a member that has left service and makes no progress.
+const STUCK_GRACE: Duration = Duration::from_millis(300);
 /// Size of smol's blocking pool on 32-bit targets. Each thread takes 2 MiB of address space, so the
 /// default of 500 would exhaust it.
 const BLOCKING_THREADS_32_BIT: NonZero<usize> = NonZero::new(32).unwrap();
@@ -138,7 +140,15 @@ async fn suspend_while_absent(member: Handle, clients: Arc<ConnectionServer>) {
     loop {
         member.left_service().await;
         clients.set_suspended(true);
-        member.returned_to_service().await;
+        let release = async {
+            loop {
+                async_io::Timer::after(STUCK_GRACE).await;
+                if member.is_stuck() {
+                    clients.disconnect_drained();
+                }
+            }
+        };
+        future::or(member.returned_to_service(), release).await;
         clients.set_suspended(false);
     }
 }

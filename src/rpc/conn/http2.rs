@@ -203,7 +203,7 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
         self.socket.begin_turn();
         match self.registration.poll_phase(cx) {
             Phase::Open if !self.registration.is_suspended() => self.was_offered = true,
-            Phase::Open if !self.was_offered => {}
+            Phase::Open if !self.was_offered && !self.registration.predates_suspension() => {}
             Phase::Open | Phase::Drain => self.drain(),
             Phase::Close => return Err(Closed),
         }
