@@ -23,6 +23,7 @@ use bytes::Bytes;
 use futures_lite::AsyncReadExt;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 use smol::Executor;
+use smol::lock::SemaphoreGuardArc;
 
 use super::context::ListenerServices;
 use super::server::ConnectionServer;
@@ -149,6 +150,24 @@ impl Accepted {
     }
 }
 
+/// An accepted connection from which nothing has been read. It counts towards the connection limit.
+pub(crate) struct Incoming {
+    socket: Accepted,
+    addr: PeerAddr,
+    endpoint: Endpoint,
+    permit: SemaphoreGuardArc,
+}
+
+impl Incoming {
+    /// The non-blocking socket; `None` for a Unix socket.
+    pub fn tcp(&self) -> Option<&TcpStream> {
+        match &self.socket {
+            Accepted::Tcp(socket) => Some(socket),
+            Accepted::Unix(_) => None,
+        }
+    }
+}
+
 impl Listener {
     /// Binds all `urls`. URLs with the same address share a socket, as in etcd.
     pub fn bind_all(urls: &[ListenUrl], tls: Option<&Arc<TlsAcceptor>>, reuse_port: bool) -> Result<Vec<Listener>, Fault> {
@@ -177,6 +196,10 @@ impl Listener {
     /// Sets whether the log calls this listener the metrics endpoint.
     pub fn for_metrics(self, is_for_metrics: bool) -> Listener {
         Listener { is_for_metrics, ..self }
+    }
+
+    pub(crate) fn has_tls(&self) -> bool {
+        self.security.acceptor().is_some()
     }
 
     fn endpoint(&self) -> Endpoint {
@@ -232,31 +255,21 @@ impl ConnectionServer {
     /// Accepts and serves connections until shutdown.
     pub async fn accept(self: Arc<Self>, listener: Listener, services: ListenerServices) {
         let mut registration = self.register();
-        futures_lite::future::or(registration.reached(Phase::Drain), self.accept_all(&listener, &services)).await;
+        let accept_all = async {
+            loop {
+                self.spawn(self.next_incoming(&listener).await, services.clone());
+            }
+        };
+        futures_lite::future::or(registration.reached(Phase::Drain), accept_all).await;
     }
 
-    async fn accept_all(self: &Arc<Self>, listener: &Listener, services: &ListenerServices) {
-        let endpoint = Arc::new(listener.endpoint());
+    /// Accepts one connection, once the connection limit allows.
+    pub(crate) async fn next_incoming(&self, listener: &Listener) -> Incoming {
         let mut pause = INITIAL_BACKOFF;
         loop {
             let permit = self.permit(listener.wait_for_pending()).await;
             match listener.next().await {
-                Ok((socket, addr)) => {
-                    pause = INITIAL_BACKOFF;
-                    let server = self.clone();
-                    let services = services.clone();
-                    let endpoint = endpoint.clone();
-                    let executor = self.executor();
-                    let registration = self.register_unidentified();
-                    let serve = {
-                        let executor = executor.clone();
-                        async move {
-                            server.serve_accepted(executor, socket, addr, &endpoint, services, registration).await;
-                            drop(permit);
-                        }
-                    };
-                    executor.spawn(serve).detach();
-                }
+                Ok((socket, addr)) => return Incoming { socket, addr, endpoint: listener.endpoint(), permit },
                 // The client disconnected while it was in the backlog.
                 Err(error) if is_transient(&error) => {}
                 Err(error) => {
@@ -266,6 +279,22 @@ impl ConnectionServer {
                 }
             }
         }
+    }
+
+    /// Serves a connection in a task of its own.
+    pub(crate) fn spawn(self: &Arc<Self>, incoming: Incoming, services: ListenerServices) {
+        let Incoming { socket, addr, endpoint, permit } = incoming;
+        let server = self.clone();
+        let executor = self.executor();
+        let registration = self.register_unidentified();
+        let serve = {
+            let executor = executor.clone();
+            async move {
+                server.serve_accepted(executor, socket, addr, &endpoint, services, registration).await;
+                drop(permit);
+            }
+        };
+        executor.spawn(serve).detach();
     }
 
     async fn serve_accepted(

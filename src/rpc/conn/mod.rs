@@ -17,6 +17,7 @@ mod shutdown;
 mod stall;
 
 pub use context::{ConnectionContext, ExtraProtocol, ListenerServices, MarkIdentified, overloaded_response, plain_text};
+pub(crate) use listener::Incoming;
 pub use listener::Listener;
 pub use server::ConnectionServer;
 pub(crate) use settings::GRPC_OVERHEAD;

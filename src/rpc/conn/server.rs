@@ -124,6 +124,11 @@ impl ConnectionServer {
         futures_lite::future::or(free, evict).await
     }
 
+    /// Counts another socket towards the connection limit, unless that is reached.
+    pub(crate) fn try_permit(&self) -> Option<SemaphoreGuardArc> {
+        self.connections.try_acquire_arc()
+    }
+
     /// The executor with the fewest connections. Each connection holds one reference to its executor.
     pub(super) fn executor(&self) -> Arc<Executor<'static>> {
         self.executors.iter().min_by_key(|executor| Arc::strong_count(executor)).expect("at least one executor").clone()
