@@ -15,11 +15,12 @@
 //! | Module | Job | May use |
 //! |---|---|---|
 //! | `main` | The binary's entry point | [`cli`] |
-//! | [`cli`] | Picks the command; starts and stops a server; discovery | [`ctl`], [`board::machine::service`], [`client`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`], [`grpc`], [`pb`] |
+//! | [`cli`] | Picks the command; starts and stops a server; discovery | [`ctl`], [`board::machine::service`], [`client`], [`relay`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`], [`grpc`], [`pb`] |
 //! | [`ctl`] | Operator commands, compatible with etcdctl | [`board`], [`terminal`], [`client`], [`migrate`], [`backup`], [`server::offline`], [`mvcc::HashKv`], [`grpc`], [`pb`] |
 //! | [`board`] | Administers the installed service and its cluster | [`terminal`], [`client`], [`migrate`], [`backup`], [`server`], [`pb`] |
 //! | [`terminal`] | A command's messages, progress, prompts and exit code | [`client`], [`backup`] |
 //! | [`client`] | The gRPC client of those commands and of discovery | [`grpc`], [`http2`], [`pb`] |
+//! | [`relay`] | Passes local clients to another member while this one cannot serve | [`rpc`], [`server`], [`transport`] |
 //! | [`api`] | etcd's gRPC services and HTTP endpoints | [`backup`], [`rpc`], [`server`], [`mvcc`], [`auth`], [`raft`], [`grpc`], [`pb`] |
 //! | [`migrate`] | Converts etcd's data directory and kine's SQLite file | [`backup`], [`server`], [`transport`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
 //! | [`backup`] | Backups in etcd's snapshot format, and restore | [`server`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
@@ -120,6 +121,7 @@ pub mod pb;
 mod pending_file;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod raft;
+mod relay;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod rpc;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]

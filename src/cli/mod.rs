@@ -3,6 +3,7 @@
 //! The server exits with 0 after a clean shutdown, 1 after a failed startup or a fault, and 2 if
 //! the command line cannot be parsed. The commands of [`ctl`] use etcdctl's exit codes.
 
+mod clients;
 mod discovery;
 mod executors;
 mod ready;

@@ -11,6 +11,7 @@ use async_signal::{Signal, Signals};
 use futures_lite::{StreamExt, future};
 use smol::{Executor, channel};
 
+use super::clients::{ClientListeners, ClientSockets};
 use super::discovery::discover;
 use super::executors::Executors;
 use super::systemd;
@@ -37,8 +38,6 @@ use crate::wal::Metered;
 
 /// How long in-flight requests may run after shutdown begins.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the requests in flight may take to finish at a member that has left service and makes no progress.
-const STUCK_GRACE: Duration = Duration::from_millis(300);
 /// Size of smol's blocking pool on 32-bit targets. Each thread takes 2 MiB of address space, so the
 /// default of 500 would exhaust it.
 const BLOCKING_THREADS_32_BIT: NonZero<usize> = NonZero::new(32).unwrap();
@@ -92,19 +91,15 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
         let services = ListenerServices { services: None, endpoints: Some(metrics.clone()), besides: None };
         executors[0].spawn(monitors.clone().accept(listener, services)).detach();
     }
-    let started = start(config, extra, &host, &mut signals, acceptor);
+    let transport = acceptor.transport_context(config, &extra)?;
+    let mut clients = ClientListeners::new(sockets.clients, connection_server.clone(), &transport, acceptor.endpoints.clone());
+    let started = start(config, extra, &host, &mut signals, acceptor, transport);
     progress::finish();
     let Some(server) = started? else { return Ok(()) };
     let api = Api::new(server.handle(), Limits::of(config), timers.clone(), &host);
-    let clients = HttpEndpoints::clients_with_gateway(config, server.handle(), timers.clone(), api.clone());
+    let endpoints = HttpEndpoints::clients_with_gateway(config, server.handle(), timers.clone(), api.clone());
     metrics.open(HttpEndpoints::metrics(config, server.handle(), timers));
-    for (listener, kind) in sockets.clients {
-        let services = matches!(kind, ListenerKind::Both | ListenerKind::GrpcOnly).then(|| api.clone() as _);
-        let endpoints = matches!(kind, ListenerKind::Both | ListenerKind::HttpOnly).then(|| clients.clone() as _);
-        let listener_services = ListenerServices { services, endpoints, besides: None };
-        executors[0].spawn(connection_server.clone().accept(listener, listener_services)).detach();
-    }
-    let _suspension = executor.spawn(suspend_while_absent(server.handle(), connection_server.clone()));
+    clients.open(&server.handle(), api, endpoints, &executors[0]);
     let backup_log = backup::start_schedule(config, server.handle())?;
     super::ready::log(config);
     systemd::ready();
@@ -120,6 +115,7 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
     }));
     systemd::stopping();
     server.transfer_leadership();
+    clients.begin_stop();
     server.begin_stop();
     future::block_on(future::zip(connection_server.shutdown(DRAIN_TIMEOUT), monitors.shutdown(DRAIN_TIMEOUT)));
     if let Some(log) = backup_log.filter(|_| signal.is_some()) {
@@ -135,24 +131,6 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Turns clients away whenever the member is out of service.
-async fn suspend_while_absent(member: Handle, clients: Arc<ConnectionServer>) {
-    loop {
-        member.left_service().await;
-        clients.set_suspended(true);
-        let release = async {
-            loop {
-                async_io::Timer::after(STUCK_GRACE).await;
-                if member.is_stuck() {
-                    clients.disconnect_drained();
-                }
-            }
-        };
-        future::or(member.returned_to_service(), release).await;
-        clients.set_suspended(false);
-    }
-}
-
 /// Starts the server on another thread. A signal during startup terminates the process immediately,
 /// even if the disk stalls; startup is crash-safe at every point. Returns `None` if the process
 /// survives that signal, as PID 1 does.
@@ -162,18 +140,11 @@ fn start(
     host: &Host,
     signals: &mut Signals,
     acceptor: PeerAcceptor,
+    transport_context: TransportContext,
 ) -> Result<Option<Server>, Fault> {
     let (result_sender, result) = channel::bounded(1);
     let owned_config = config.clone();
     let host = host.clone();
-    let own_urls = if extra.sets_member_local_addr { &config.initial_advertise_peer_urls[..] } else { &[] };
-    let transport_context = TransportContext {
-        executor: acceptor.executor.clone(),
-        timers: acceptor.timers.clone(),
-        dial: Network::with_sources(&peer_tls(config)?, AdvertisedHosts::of(own_urls))?,
-        frame_limit: config.max_request_bytes.saturating_add(MAX_PEER_RESPONSE_BYTES),
-        is_new: acceptor.is_new.clone(),
-    };
     let endpoints = acceptor.endpoints.clone();
     let work = move || {
         let owned_config = &owned_config;
@@ -260,16 +231,8 @@ fn exit_with_signal(signal: Signal) {
     }
 }
 
-/// The protocols that a client listener serves.
-#[derive(Clone, Copy)]
-enum ListenerKind {
-    Both,
-    GrpcOnly,
-    HttpOnly,
-}
-
 struct Sockets {
-    clients: Vec<(Listener, ListenerKind)>,
+    clients: ClientSockets,
     metrics: Vec<Listener>,
     peers: Vec<Listener>,
 }
@@ -319,6 +282,17 @@ impl PeerAcceptor {
         PeerAcceptor { executor, timers, endpoints, links, is_new }
     }
 
+    fn transport_context(&self, config: &Config, extra: &ExtraConfig) -> Result<TransportContext, Fault> {
+        let own_urls = if extra.sets_member_local_addr { &config.initial_advertise_peer_urls[..] } else { &[] };
+        Ok(TransportContext {
+            executor: self.executor.clone(),
+            timers: self.timers.clone(),
+            dial: Network::with_sources(&peer_tls(config)?, AdvertisedHosts::of(own_urls))?,
+            frame_limit: config.max_request_bytes.saturating_add(MAX_PEER_RESPONSE_BYTES),
+            is_new: self.is_new.clone(),
+        })
+    }
+
     /// Starts passing peer connections to the running server.
     fn open(self, own: &Handle, links: &Links) {
         self.endpoints.open(own.clone());
@@ -329,17 +303,17 @@ impl PeerAcceptor {
 
 impl Sockets {
     fn bind(config: &Config) -> Result<Sockets, Fault> {
-        let client = if config.listen_client_http_urls.is_empty() { ListenerKind::Both } else { ListenerKind::GrpcOnly };
         let groups = [&config.listen_client_urls, &config.listen_client_http_urls, &config.listen_metrics_urls];
         // All client listeners share one acceptor, so that a certificate reload is logged once.
         let tls = match groups.into_iter().flatten().any(|url| url.tls) {
             true => Some(TlsAcceptor::new(&client_tls(config)?)?),
             false => None,
         };
-        let bind = |urls: &[ListenUrl]| Listener::bind_all(urls, tls.as_ref(), config.socket_reuse_port).map(Vec::into_iter);
-        let mut clients: Vec<_> = bind(&config.listen_client_urls)?.map(|listener| (listener, client)).collect();
-        clients.extend(bind(&config.listen_client_http_urls)?.map(|listener| (listener, ListenerKind::HttpOnly)));
-        let metrics = bind(&config.listen_metrics_urls)?.map(|listener| listener.for_metrics(true)).collect();
+        let bind = |urls: &[ListenUrl]| Listener::bind_all(urls, tls.as_ref(), config.socket_reuse_port);
+        let grpc = bind(&config.listen_client_urls)?;
+        let http = bind(&config.listen_client_http_urls)?;
+        let metrics = bind(&config.listen_metrics_urls)?.into_iter().map(|listener| listener.for_metrics(true)).collect();
+        let clients = ClientSockets { grpc, http, tls };
         let tls = match config.listen_peer_urls.iter().any(|url| url.tls) {
             true => Some(TlsAcceptor::for_peers(&peer_tls(config)?)?),
             false => None,

@@ -24,7 +24,7 @@ use crate::grpc::frame::PREFIX;
 use crate::http2::{self, Event, Field, Reason};
 use crate::net::reach::{connect, resolve_within};
 use crate::net::stream::Stream;
-use crate::net::tls::{Role, client_config, explain};
+use crate::net::tls::{NO_RELAY_PROTOCOL, Role, client_config, explain};
 use crate::pb::etcdserverpb::AuthenticateRequest;
 
 /// The minimum PING interval. Servers disconnect clients that ping more often.
@@ -122,7 +122,7 @@ impl Connection {
         };
         if is_secure {
             let mut config = (*client_config(&options.tls).map_err(invalid)?).clone();
-            config.alpn_protocols = vec![b"h2".to_vec()];
+            config.alpn_protocols = vec![b"h2".to_vec(), NO_RELAY_PROTOCOL.to_vec()];
             let name = ServerName::try_from(endpoint.server_name())
                 .map_err(|_| invalid(format!("cannot use TLS with {}: invalid host name", endpoint.text)))?;
             io = Stream::new(TlsConnector::from(Arc::new(config)).connect(name, io).await.map_err(lost)?);

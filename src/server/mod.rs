@@ -20,6 +20,7 @@
 //! |---|---|
 //! | `state`, `peer`, `status` | Replicated state machine; peer request encoding; published Raft status |
 //! | `progress`, `wal_progress` | The phase of startup; whether writes make progress |
+//! | `relay_protocol` | The request by which a member finds another for its clients |
 //! | `verdict`, `waiting`, `repair_protocol` | Why a member stops or waits, and its requests meanwhile |
 //! | `repair_log` | The record of corruption, repairs and power cuts |
 //! | `kubernetes` | The few fields of Kubernetes's objects that the server reads |
@@ -52,6 +53,7 @@ mod message;
 pub(crate) mod offline;
 mod peer;
 pub(crate) mod progress;
+mod relay_protocol;
 mod repair_log;
 mod repair_protocol;
 mod run;
@@ -76,6 +78,7 @@ pub(crate) use health::{
 };
 pub(crate) use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, is_ephemeral, lease_renewal};
 pub use peer::NoResponse;
+pub(crate) use relay_protocol::{RELAY_QUESTION, RelayOffer, RelayPeers};
 #[cfg(test)]
 pub(crate) use repair_log::PowerCut;
 pub(crate) use startup::{BackupError, MAX_32_BIT_QUOTA, StartupBackups, StartupHooks};

@@ -1,7 +1,7 @@
 //! The components that the event loop, the checkpoint thread and request handlers all use.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use super::admission::Admission;
 use super::availability::Availability;
@@ -23,6 +23,7 @@ use crate::host::Host;
 use crate::lease::Lessor;
 use crate::memory::Reservation;
 use crate::mvcc::watch::WatchHub;
+use crate::net::tls::TlsAcceptor;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use crate::raft::{Index, LogId, MemberId};
 
@@ -37,6 +38,8 @@ pub(super) struct Shared {
     pub lifecycle: Lifecycle,
     pub admission: Admission,
     pub availability: Availability,
+    /// The TLS of the client listeners, once they accept connections.
+    pub client_tls: OnceLock<Arc<TlsAcceptor>>,
     pub request_ids: RequestIds,
     pub credentials: Credentials,
     pub repairs: RepairLog,

@@ -220,6 +220,10 @@ impl Lifecycle {
         self.is_removed.store(true, Ordering::Relaxed);
     }
 
+    pub fn is_stopping(&self) -> bool {
+        self.stopping.is_closed()
+    }
+
     /// Resolves when shutdown starts.
     pub async fn stopping(&self) {
         // Nothing is ever sent: closing the channel is the signal.

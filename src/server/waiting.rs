@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard};
 
+use super::relay_protocol::RelayPeers;
 use crate::error::Verdict;
 use crate::transport::Identity;
 
@@ -69,6 +70,7 @@ struct Status {
     report: Option<WaitReport>,
     dialed: VecDeque<Identity>,
     is_chosen: bool,
+    peers: RelayPeers,
 }
 
 impl WaitStatus {
@@ -78,6 +80,15 @@ impl WaitStatus {
 
     pub(super) fn set_report(&self, report: Option<WaitReport>) {
         self.lock().report = report;
+    }
+
+    /// The members that may take this one's clients while it starts.
+    pub fn relay_peers(&self) -> RelayPeers {
+        self.lock().peers.clone()
+    }
+
+    pub(super) fn set_relay_peers(&self, peers: RelayPeers) {
+        self.lock().peers = peers;
     }
 
     /// Records that a peer has tried to reach `identity` at this process.

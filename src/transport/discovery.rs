@@ -6,16 +6,18 @@ use bytes::Bytes;
 use futures_lite::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use super::connection::{CloseReason, FrameHandler, Params, drive};
+use super::connection::{CloseReason, FrameHandler, Params, drive, write_all};
 use super::dial::Dial;
 use super::frame::Frame;
 use super::handshake::{Hello, Lane, Refusal};
 use super::message::Fields;
-use super::outbox::{Outbound, Outbox, Overflow};
-use super::peer::{OPEN_TIMEOUT, dial_and_handshake};
+use super::outbox::{Outbound, Outbox, Overflow, kind};
+use super::peer::{OPEN_TIMEOUT, dial_and_handshake, read_frame_within};
 use super::{Identity, TransportContext};
 use crate::metrics::PeerCounts;
+use crate::net::stream::Stream;
 use crate::net::timers::{Timers, with_timeout};
+use crate::outgoing::Outgoing;
 use crate::raft::MemberId;
 
 /// Why peers did not respond to [`query_cluster`].
@@ -46,7 +48,7 @@ pub async fn query_cluster<'a>(
     frame_limit: usize,
     suffices: impl Fn(&Bytes) -> bool,
 ) -> (Vec<Bytes>, DiscoveryFailure) {
-    let hello = Hello::new(Lane::Discovery, Identity { cluster: 0, member: MemberId(0) }, MemberId(0));
+    let hello = anonymous_hello();
     let query = |url: &'a String| {
         let result = query_peer(dial, timers, url, &hello, request.clone(), frame_limit);
         async move { result.await.map_err(|failure| DiscoveryFailure { why: format!("{url}: {}", failure.why), ..failure }) }
@@ -73,6 +75,41 @@ pub async fn query_cluster<'a>(
     }
     failures.sort_unstable();
     (responses, DiscoveryFailure { why: failures.join("; "), ..summary })
+}
+
+fn anonymous_hello() -> Hello {
+    Hello::new(Lane::Discovery, Identity { cluster: 0, member: MemberId(0) }, MemberId(0))
+}
+
+/// A connection for a series of short requests from member 0. It sends no keepalives, so the peer closes it after some idle seconds.
+pub(crate) struct DiscoveryConnection(Stream);
+
+impl DiscoveryConnection {
+    const MAX_RESPONSE_BYTES: usize = 64 << 10;
+
+    pub async fn open(context: &TransportContext, url: &str) -> Result<DiscoveryConnection, String> {
+        let opened =
+            with_timeout(&*context.timers, OPEN_TIMEOUT, dial_and_handshake(&context.dial, url, &anonymous_hello())).await;
+        let answer = opened.ok_or_else(|| format!("no response in {OPEN_TIMEOUT:?}"))??;
+        answer.map(DiscoveryConnection).map_err(|refusal| refusal.to_string())
+    }
+
+    /// After an error or a cancellation, the connection is unusable.
+    pub async fn request(&mut self, request: Bytes) -> Result<Bytes, String> {
+        let outbox = Outbox::new(usize::MAX, Overflow::Refuse);
+        outbox.push(Outbound::Request(0, request));
+        let mut out = Outgoing::new();
+        outbox.take(&mut out);
+        write_all(&mut self.0, &mut out).await.map_err(|error| error.to_string())?;
+        loop {
+            let frame = read_frame_within(&mut self.0, Self::MAX_RESPONSE_BYTES).await?;
+            if frame.kind == kind::RESPONSE {
+                let mut fields = Fields(frame.body);
+                fields.number()?;
+                return Ok(fields.0);
+            }
+        }
+    }
 }
 
 /// Sends `request` to member `to` as the member `from`, on a connection of its own. Tries `urls` in turn, so the request may

@@ -58,7 +58,7 @@ use crate::raft::{Body, MemberId, Message};
 pub(crate) use acceptor::refuse_and_observe;
 pub use acceptor::refuse_while_starting;
 pub use dial::{Dial, Network};
-pub(crate) use discovery::request_as;
+pub(crate) use discovery::{DiscoveryConnection, request_as};
 pub use discovery::{DiscoveryFailure, query_cluster};
 pub use handshake::PREFACE;
 

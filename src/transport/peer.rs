@@ -356,6 +356,11 @@ pub async fn dial_and_handshake(dial: &Arc<dyn Dial>, url: &str, hello: &Hello) 
 
 /// Reads exactly one handshake frame, leaving later bytes in the stream.
 pub async fn read_frame(stream: &mut Stream) -> Result<Frame, String> {
+    read_frame_within(stream, handshake::LIMIT).await
+}
+
+/// Like [`read_frame`], for a frame of up to `limit` bytes.
+pub(super) async fn read_frame_within(stream: &mut Stream, limit: usize) -> Result<Frame, String> {
     const HEADER_LEN: usize = 5;
     let mut bytes = vec![0; HEADER_LEN];
     let lost = |error: std::io::Error| format!("the connection closed during the handshake: {}", explain_connect_error(&error));
@@ -368,11 +373,11 @@ pub async fn read_frame(stream: &mut Stream) -> Result<Frame, String> {
         return Err("the peer expects TLS, but its URL starts with http: change the URL to https".into());
     }
     let length = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes")) as usize;
-    if length > handshake::LIMIT {
+    if length > limit {
         return Err("the remote side does not speak the peer protocol".into());
     }
     bytes.resize(HEADER_LEN + length + 4, 0);
     stream.read_exact(&mut bytes[HEADER_LEN..]).await.map_err(lost)?;
-    let frame = Decoder::new(handshake::LIMIT).next(&mut &bytes[..])?;
+    let frame = Decoder::new(limit).next(&mut &bytes[..])?;
     Ok(frame.expect("the whole frame was read"))
 }

@@ -11,7 +11,7 @@ use super::{error, only_get, path, plain, respond, starting, version};
 use crate::json;
 use crate::net::BoxFuture;
 use crate::rpc::service::{Body, Endpoints, Peer};
-use crate::server::{Handle, Member, WaitStatus};
+use crate::server::{Handle, Member, RelayPeers, WaitStatus};
 
 /// The endpoints for `--listen-peer-urls`. Those listen before the server has started, and respond
 /// with 503 until [`PeerEndpoints::open`] is called.
@@ -25,6 +25,11 @@ impl PeerEndpoints {
     /// Starts serving from `server`. Later calls have no effect.
     pub fn open(&self, server: Handle) {
         let _ = self.server.set(server);
+    }
+
+    /// The other members, from the running server or else from its files.
+    pub(crate) fn relay_peers(&self) -> RelayPeers {
+        self.server.get().and_then(Handle::relay_peers).unwrap_or_else(|| self.waiting.relay_peers())
     }
 
     pub(crate) fn wait_status(&self) -> &WaitStatus {

@@ -2,7 +2,10 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use async_io::Timer;
+use futures_lite::future;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 
@@ -11,6 +14,9 @@ use super::{Reloadable, Role, explain, files};
 use crate::config::Tls;
 use crate::error::Fault;
 use crate::net::stream::Stream;
+
+/// How long a handshake waits for the check of the files. A member whose disk stalls must still reach its peers.
+const RELOAD_PATIENCE: Duration = Duration::from_millis(300);
 
 /// Performs the client side of TLS handshakes.
 pub struct TlsConnector {
@@ -30,9 +36,13 @@ impl TlsConnector {
     pub async fn connect(self: Arc<Self>, stream: Stream, host: &str) -> io::Result<Stream> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| io::Error::other(format!("{host:?} is neither a host name nor an IP address")))?;
-        // Checking the files may block on a stalled disk.
         let files = self.files.clone();
-        let config = smol::unblock(move || files.current()).await;
+        // While another check waits for the disk, this one would only take a further thread.
+        if files.file_versions.try_lock().is_ok() {
+            let overdue = async { _ = Timer::after(RELOAD_PATIENCE).await };
+            future::or(smol::unblock(move || drop(files.current())), overdue).await;
+        }
+        let config = self.files.loaded().config.clone();
         let connected = futures_rustls::TlsConnector::from(config).connect(name, stream).await;
         let watched = connected.and_then(|stream| match &self.revocations {
             Some(monitor) => {

@@ -34,6 +34,10 @@ impl Fingerprint {
         Some(Fingerprint::of_key(X509Certificate::from_der(der).ok()?.1.public_key().raw))
     }
 
+    pub fn as_bytes(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+
     /// The first 32 bits. They suffice to compare two lists, but not to identify a key.
     pub fn prefix(&self) -> u32 {
         u32::from_str_radix(&self.0[..8], 16).expect("a fingerprint is hexadecimal")

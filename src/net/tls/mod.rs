@@ -17,6 +17,7 @@ pub(crate) mod key_list;
 pub(crate) mod keys;
 mod names;
 pub(crate) mod pem;
+mod policy;
 mod revocable;
 mod revocation;
 mod secp521r1;
@@ -29,7 +30,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_rustls::LazyConfigAcceptor;
 use rustls::ServerConfig;
@@ -46,11 +47,15 @@ pub(crate) use expiry::{Expiry, expiries, expiry_warnings, monitor_expiry};
 pub(crate) use explain::{Role, explain};
 pub use explain::{explain_accept_error, explain_connect_error};
 pub use files::client_config;
+pub(crate) use policy::AccessPolicy;
 pub(crate) use revocable::revoked_key_prefixes;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::{Negotiated as Secured, explain_accept_error as reason, explain_connect_error as refusal_of_server};
+
+/// The ALPN token by which a client asks for the member that it has dialed, and is never relayed. No server selects it.
+pub(crate) const NO_RELAY_PROTOCOL: &[u8] = b"bramble-direct";
 
 /// How many handshakes of one acceptor may sign at once. It leaves cores for established
 /// connections when many clients reconnect.
@@ -73,15 +78,22 @@ struct Reloadable<C> {
     /// The purpose of the files, as named in messages.
     purpose: &'static str,
     build: fn(&Tls) -> Result<Arc<C>, String>,
+    /// The files' versions at the last load, whether or not it succeeded. A reload holds this lock, and may block on the disk.
+    file_versions: Mutex<Vec<Option<FileVersion>>>,
     loaded: Mutex<Loaded<C>>,
-    /// The certificates of `loaded`, under their own lock because a reload may block on the disk.
-    expiries: Mutex<Vec<Expiry>>,
 }
 
+/// The result of the last successful load.
 struct Loaded<C> {
-    /// The files' versions at the last load, whether or not it succeeded.
-    file_versions: Vec<Option<FileVersion>>,
     config: Arc<C>,
+    expiries: Vec<Expiry>,
+    policy: Option<AccessPolicy>,
+}
+
+impl<C> Loaded<C> {
+    fn new(config: Arc<C>, tls: &Tls) -> Loaded<C> {
+        Loaded { config, expiries: expiry::read(tls), policy: policy::read(tls) }
+    }
 }
 
 /// The metadata by which a change to a file is detected.
@@ -141,6 +153,16 @@ impl TlsAcceptor {
         self.role == Role::PeerListener
     }
 
+    /// The policy at the last load of the files. Never blocks.
+    pub(crate) fn policy(&self) -> Option<AccessPolicy> {
+        self.files.loaded().policy
+    }
+
+    /// Reloads the files if they have changed. Blocks.
+    pub(crate) fn reload(&self) {
+        self.files.current();
+    }
+
     /// Explains an error of [`TlsAcceptor::accept`], naming this listener's flags and files.
     pub(crate) fn explain(&self, error: &io::Error) -> String {
         explain(error, self.role, Some(&self.files.tls))
@@ -182,34 +204,37 @@ impl TlsAcceptor {
 
 impl<C: Send + Sync + 'static> Reloadable<C> {
     fn new(tls: &Tls, purpose: &'static str, build: fn(&Tls) -> Result<Arc<C>, String>) -> Result<Arc<Reloadable<C>>, Fault> {
-        let file_versions = file_versions(tls);
+        let file_versions = Mutex::new(file_versions(tls));
         let config = build(tls).map_err(|why| Fault::new(format!("cannot set up TLS for {purpose}: {why}")))?;
-        let loaded = Mutex::new(Loaded { file_versions, config });
-        let files = Arc::new(Reloadable { tls: tls.clone(), purpose, build, loaded, expiries: Mutex::new(expiry::read(tls)) });
+        let loaded = Mutex::new(Loaded::new(config, tls));
+        let files = Arc::new(Reloadable { tls: tls.clone(), purpose, build, file_versions, loaded });
         expiry::register(Arc::<Self>::downgrade(&files));
         Ok(files)
     }
 
     /// Reloads the files if they have changed, and returns the latest valid configuration. Blocks.
     fn current(&self) -> Arc<C> {
-        let mut loaded = self.loaded.lock().expect("a panic aborts the process");
+        let mut known = self.file_versions.lock().expect("a panic aborts the process");
         let file_versions = file_versions(&self.tls);
-        if file_versions != loaded.file_versions {
+        if file_versions != *known {
             match (self.build)(&self.tls) {
                 Ok(config) => {
                     log::info!("for" = self.purpose; "reloaded TLS files");
-                    loaded.config = config;
-                    let expiries = expiry::read(&self.tls);
-                    *self.expiries.lock().expect("a panic aborts the process") = expiries;
+                    let loaded = Loaded::new(config, &self.tls);
+                    *self.loaded() = loaded;
                     expiry::log_warnings();
                 }
                 Err(why) => {
                     log::error!("for" = self.purpose, error:% = why; "cannot reload TLS files; keeping the previous ones")
                 }
             }
-            loaded.file_versions = file_versions;
+            *known = file_versions;
         }
-        loaded.config.clone()
+        self.loaded().config.clone()
+    }
+
+    fn loaded(&self) -> MutexGuard<'_, Loaded<C>> {
+        self.loaded.lock().expect("a panic aborts the process")
     }
 }
 
@@ -219,7 +244,7 @@ impl<C: Send + Sync + 'static> expiry::Source for Reloadable<C> {
     }
 
     fn expiries(&self) -> Vec<Expiry> {
-        self.expiries.lock().expect("a panic aborts the process").clone()
+        self.loaded().expiries.clone()
     }
 }
 

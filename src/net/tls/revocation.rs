@@ -38,6 +38,11 @@ impl Revocations {
         Revocations { serials: HashSet::new(), ..self }
     }
 
+    /// The revoked serial numbers and keys, in no particular order.
+    pub(super) fn entries(&self) -> Vec<&[u8]> {
+        self.serials.iter().map(Vec::as_slice).chain(self.keys.0.keys().map(Fingerprint::as_bytes)).collect()
+    }
+
     /// Rejects a chain that has a revoked certificate.
     pub fn check(&self, end_entity: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
         if self.serials.is_empty() && self.keys.0.is_empty() {

@@ -20,7 +20,7 @@ use crate::server::kubernetes::{has_revision_limit, stored_bootstrap};
 use crate::server::message::Input;
 use crate::server::repair_log::{History, PowerCut};
 use crate::server::state::membership::Member;
-use crate::server::verdict;
+use crate::server::{progress, verdict};
 
 /// Longest wait for the [`Figures`]. With [`USAGE_PATIENCE`], it is well below a command's default timeout of 5 s.
 const FIGURES_PATIENCE: Duration = Duration::from_secs(2);
@@ -42,6 +42,8 @@ pub(crate) struct Health {
     pub members: Vec<MemberHealth>,
     /// Present while this member is out of service.
     pub absence: Option<Absence>,
+    /// The member to which it then relays the clients of its host.
+    pub relay_target: Option<String>,
     pub alarms: Vec<AlarmMember>,
     pub figures: Figures,
     /// How long the measurement of `figures` has been blocked. They are then from an earlier call, or zero.
@@ -121,6 +123,7 @@ impl Handle {
             leader: self.leader().map(|leader| leader.0),
             members: self.members().into_iter().map(|member| self.member_health(member, &figures)).collect(),
             absence: self.absence(),
+            relay_target: progress::relay_target(),
             alarms: self.alarms(),
             figures,
             blocked_for,

@@ -13,6 +13,7 @@ mod leases;
 mod login;
 mod members;
 mod peers;
+mod relay;
 mod writes;
 
 use std::sync::Arc;

@@ -13,6 +13,7 @@ use crate::host::Host;
 use crate::lease;
 use crate::pb::etcdserverpb::ClusterState;
 use crate::server::offline::RolledForward;
+use crate::server::relay_protocol::RelayPeers;
 use crate::server::repair_log::RepairLog;
 use crate::server::state::membership::Member;
 use crate::server::storage::anchor::Anchor;
@@ -114,6 +115,20 @@ impl Startup<'_> {
     pub fn publish(&self, report: Option<WaitReport>) {
         if let Some(status) = self.cluster.hooks.status {
             status.set_report(report);
+        }
+    }
+
+    /// Names the members of cluster `cluster_id` as those that may take this one's clients. A restored or forced member names
+    /// none, because its former peers may have the same cluster id and another history.
+    pub fn publish_relay_peers(&self, cluster_id: u64) {
+        let is_guarded = self.repairs.record().is_guarded;
+        let starts_anew = self.config.force_new_cluster || self.dirs.has(Marker::Recover) || self.dirs.has(Marker::Restored);
+        if let Some(status) = self.cluster.hooks.status
+            && cluster_id != 0
+            && !is_guarded
+            && !starts_anew
+        {
+            status.set_relay_peers(RelayPeers { cluster_id, peer_urls: self.peer_urls() });
         }
     }
 

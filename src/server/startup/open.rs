@@ -106,8 +106,13 @@ pub(crate) fn open(
         wal_layout,
         lease_config: lease_config(config),
     };
+    let recorded = repairs.record().identity();
+    start.publish_relay_peers(recorded.cluster_id);
     let Started { stored, state: mut loaded, mut log, guard, needs_scrub } =
         start.run(&first).map_err(|fault| verdict::record(&dirs, fault))?;
+    if let Some(joined) = first.joined_as() {
+        start.publish_relay_peers(joined.cluster_id);
+    }
     dirs.log_write_path(stored.log);
     log.wal.retain_released();
     let own = MemberId(log.identity.member_id);
@@ -147,6 +152,7 @@ pub(crate) fn open(
         repairs,
         wal_progress: Default::default(),
         availability: Default::default(),
+        client_tls: Default::default(),
         request_ids: RequestIds::new(host.random.next_u64()),
     });
     let mut core = Core::new(

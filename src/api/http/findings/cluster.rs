@@ -48,7 +48,11 @@ pub fn quorum(health: &Health) -> Vec<Finding> {
 
 pub fn absence(health: &Health) -> Vec<Finding> {
     let Some(absence) = health.absence else { return Vec::new() };
-    let message = format!("This member {}, so it leaves its clients to the others until it has recovered.", absence.describe());
+    let consequence = match &health.relay_target {
+        Some(target) => format!("relays this host's clients to {target}"),
+        None => "leaves its clients to the others".to_owned(),
+    };
+    let message = format!("This member {}, so it {consequence} until it has recovered.", absence.describe());
     vec![Finding::new("out-of-service", Warning, message)]
 }
 

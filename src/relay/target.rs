@@ -1,0 +1,233 @@
+//! Finds the members that can take this one's clients, and watches them.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use async_io::Timer;
+use bytes::Bytes;
+use prost::Message;
+use smol::lock::OnceCell;
+
+use super::hello::is_relayed_address;
+use crate::config::Url;
+use crate::net::reach::split_host_port;
+use crate::net::resolver::Resolver;
+use crate::net::timers::with_timeout;
+use crate::net::tls::{AccessPolicy, TlsAcceptor};
+use crate::server::{RELAY_QUESTION, RelayOffer, RelayPeers};
+use crate::transport::{DiscoveryConnection, TransportContext};
+
+/// The time between two questions to a member.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A member is silent if a question has no answer after this long.
+const SILENCE: Duration = Duration::from_secs(1);
+/// The delay after a failure to reach a member's peer or client port.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A target is kept through this many answers without a leader, which outlast an election.
+const MAX_LEADERLESS_ANSWERS: u32 = 20;
+const LOOKUP_WAIT: Duration = Duration::from_secs(1);
+/// How long the relayed requests may take to finish after their target has left service.
+const LEFT_GRACE: Duration = Duration::from_millis(500);
+/// The same after this member has returned.
+const RETURN_GRACE: Duration = Duration::from_secs(6);
+
+/// A member that takes relayed connections, until it is released.
+pub(super) struct Target {
+    pub name: String,
+    pub addresses: Vec<SocketAddr>,
+    grace: OnceCell<Duration>,
+}
+
+impl Target {
+    /// Ends the connections to this target within `grace`. Only the first call counts.
+    pub fn release(&self, grace: Duration) {
+        _ = self.grace.set_blocking(grace);
+    }
+
+    /// Resolves to the grace period once the target is released.
+    pub async fn released(&self) -> Duration {
+        *self.grace.wait().await
+    }
+
+    fn is_released(&self) -> bool {
+        self.grace.is_initialized()
+    }
+}
+
+/// Releases a target when it is no longer watched.
+struct Watched(Arc<Target>);
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        self.0.release(RETURN_GRACE);
+    }
+}
+
+/// The meaning of one answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// The member has another cluster, other demands of its clients, or an earlier release.
+    Incompatible,
+    OutOfService,
+    Leaderless,
+    Serving,
+}
+
+fn judge(offer: &RelayOffer, cluster_id: u64, policy: Option<AccessPolicy>) -> Verdict {
+    let is_compatible = offer.cluster_id == cluster_id && policy.is_some_and(|policy| offer.policy == policy);
+    match (is_compatible, offer.is_serving, offer.has_leader) {
+        (false, ..) => Verdict::Incompatible,
+        (true, false, _) => Verdict::OutOfService,
+        (true, true, false) => Verdict::Leaderless,
+        (true, true, true) => Verdict::Serving,
+    }
+}
+
+/// The search for a target.
+pub(super) struct Targets {
+    context: TransportContext,
+    tls: Arc<TlsAcceptor>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The task that polls each peer URL. Dropping a task cancels it.
+    polls: BTreeMap<String, smol::Task<()>>,
+    /// The oldest comes first, so that the choice changes only if it has to.
+    found: Vec<Arc<Target>>,
+    has_met_compatible: bool,
+}
+
+impl Targets {
+    pub fn new(context: TransportContext, tls: Arc<TlsAcceptor>) -> Arc<Targets> {
+        Arc::new(Targets { context, tls, state: Mutex::default() })
+    }
+
+    /// Polls exactly `peers` from now on.
+    pub fn watch(self: &Arc<Self>, peers: RelayPeers) {
+        let mut state = self.lock();
+        state.polls.retain(|url, _| peers.peer_urls.contains(url));
+        state.has_met_compatible &= !peers.peer_urls.is_empty();
+        for url in peers.peer_urls {
+            let poll = self.clone().poll(peers.cluster_id, url.clone());
+            state.polls.entry(url).or_insert_with(|| self.context.executor.spawn(poll));
+        }
+    }
+
+    /// The target for a new connection.
+    pub fn current(&self) -> Option<Arc<Target>> {
+        let found = &mut self.lock().found;
+        found.retain(|target| !target.is_released());
+        found.first().cloned()
+    }
+
+    /// Whether this search has met a member that is a target whenever it serves.
+    pub fn has_met_compatible(&self) -> bool {
+        self.lock().has_met_compatible
+    }
+
+    async fn poll(self: Arc<Self>, cluster_id: u64, url: String) {
+        loop {
+            // The transport logs why a peer cannot be reached.
+            if let Ok(connection) = DiscoveryConnection::open(&self.context, &url).await {
+                self.poll_connection(cluster_id, connection).await;
+            }
+            Timer::after(RETRY_DELAY).await;
+        }
+    }
+
+    /// Returns once the member is silent, or its client port has failed.
+    async fn poll_connection(&self, cluster_id: u64, mut connection: DiscoveryConnection) {
+        let mut watched: Option<Watched> = None;
+        let mut leaderless_answers = 0;
+        while let Some(offer) = self.ask(&mut connection).await {
+            let verdict = judge(&offer, cluster_id, self.tls.policy());
+            leaderless_answers = if verdict == Verdict::Leaderless { leaderless_answers + 1 } else { 0 };
+            match (&watched, verdict) {
+                (Some(Watched(target)), _) if target.is_released() => return,
+                (Some(_), Verdict::Incompatible) => break,
+                (Some(_), Verdict::Serving) => {}
+                (Some(_), Verdict::Leaderless) if leaderless_answers <= MAX_LEADERLESS_ANSWERS => {}
+                (Some(Watched(target)), Verdict::OutOfService | Verdict::Leaderless) => {
+                    target.release(LEFT_GRACE);
+                    watched = None;
+                }
+                (None, Verdict::Incompatible) => {}
+                (None, _) => watched = self.consider(offer, verdict).await,
+            }
+            Timer::after(POLL_INTERVAL).await;
+        }
+        if let Some(Watched(target)) = &watched {
+            target.release(Duration::ZERO);
+        }
+    }
+
+    async fn ask(&self, connection: &mut DiscoveryConnection) -> Option<RelayOffer> {
+        let response = with_timeout(&*self.context.timers, SILENCE, connection.request(Bytes::from_static(RELAY_QUESTION))).await;
+        RelayOffer::decode(response?.ok()?).ok()
+    }
+
+    /// Makes a compatible member a target, if it serves at a suitable address.
+    async fn consider(&self, offer: RelayOffer, verdict: Verdict) -> Option<Watched> {
+        let addresses = addresses(&offer.client_urls).await;
+        let mut state = self.lock();
+        state.has_met_compatible |= !addresses.is_empty();
+        if addresses.is_empty() || verdict != Verdict::Serving {
+            return None;
+        }
+        let target = Arc::new(Target { name: offer.name, addresses, grace: OnceCell::new() });
+        state.found.push(target.clone());
+        Some(Watched(target))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("a panic aborts the process")
+    }
+}
+
+/// The addresses of the `https` URLs among `urls`, without those at which the connection could be relayed again.
+async fn addresses(urls: &[String]) -> Vec<SocketAddr> {
+    let urls = urls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| url.scheme.tls() && !url.scheme.unix());
+    let hosts: Vec<_> = urls.filter_map(|url| split_host_port(&url.host).ok()).collect();
+    let mut found = Vec::new();
+    for (host, port) in hosts {
+        // The name server may run in this cluster. An outdated address is harmless, because the client verifies the certificate.
+        let answer = Resolver::global().addresses(&host, LOOKUP_WAIT).await;
+        found.extend(answer.last_known.iter().filter_map(|host| host.with_port(port)));
+    }
+    // A connection to the unspecified address arrives on loopback.
+    found.retain(|address| !is_relayed_address(address.ip()) && !address.ip().to_canonical().is_unspecified());
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn target_has_the_same_cluster_and_policy() {
+        let good = RelayOffer { cluster_id: 7, policy: vec![1; 32], is_serving: true, has_leader: true, ..RelayOffer::default() };
+        for (offer, expected) in [
+            (good.clone(), Verdict::Serving),
+            (RelayOffer { has_leader: false, ..good.clone() }, Verdict::Leaderless),
+            (RelayOffer { is_serving: false, ..good.clone() }, Verdict::OutOfService),
+            (RelayOffer { cluster_id: 8, ..good.clone() }, Verdict::Incompatible),
+            (RelayOffer { policy: vec![2; 32], ..good.clone() }, Verdict::Incompatible),
+            (RelayOffer::default(), Verdict::Incompatible),
+        ] {
+            assert_eq!(judge(&offer, 7, Some([1; 32])), expected, "{offer:?}");
+        }
+        assert_eq!(judge(&RelayOffer { policy: Vec::new(), ..good }, 7, None), Verdict::Incompatible);
+    }
+
+    #[test]
+    fn target_address_is_encrypted_and_never_relayed_again() {
+        let urls = "http://127.0.0.12:1 https://127.0.0.1:2 https://[::1]:3 https://0.0.0.0:4 https://[::ffff:127.0.0.1]:5 \
+                    unixs://socket:6 junk https://127.0.0.12:7";
+        let urls: Vec<String> = urls.split(' ').map(String::from).collect();
+        assert_eq!(smol::block_on(addresses(&urls)), ["127.0.0.12:7".parse().unwrap()]);
+    }
+}

@@ -1,0 +1,35 @@
+//! The member's part in relaying: its offer to the others, and its list of them. These methods wait for nothing.
+
+use std::sync::Arc;
+
+use super::Handle;
+use crate::net::tls::TlsAcceptor;
+use crate::server::relay_protocol::{RelayOffer, RelayPeers};
+
+impl Handle {
+    /// Lets other members relay their clients to the listeners that use `tls`.
+    pub(crate) fn accept_relayed(&self, tls: Arc<TlsAcceptor>) {
+        self.shared.client_tls.get_or_init(|| tls);
+    }
+
+    /// The members that may take this one's clients. `None` while it has yet to learn the membership.
+    pub(crate) fn relay_peers(&self) -> Option<RelayPeers> {
+        let (own, others): (Vec<_>, Vec<_>) = self.members().into_iter().partition(|member| member.id == self.member_id());
+        let peer_urls = others.into_iter().flat_map(|member| member.peer_urls).collect();
+        (!own.is_empty()).then_some(RelayPeers { cluster_id: self.shared.storage.identity().cluster_id, peer_urls })
+    }
+
+    pub(super) fn relay_offer(&self) -> RelayOffer {
+        let Some(own) = self.shared.state.members().get(self.member_id()).cloned() else { return RelayOffer::default() };
+        let lifecycle = &self.shared.lifecycle;
+        let is_running = lifecycle.has_caught_up() && !lifecycle.is_stopping() && !lifecycle.is_removed();
+        RelayOffer {
+            cluster_id: self.shared.storage.identity().cluster_id,
+            is_serving: is_running && !own.learner && self.absence().is_none(),
+            has_leader: self.leader().is_some() && !self.cannot_dial_leader(),
+            policy: self.shared.client_tls.get().and_then(|tls| tls.policy()).map(Vec::from).unwrap_or_default(),
+            name: own.name,
+            client_urls: own.client_urls,
+        }
+    }
+}
