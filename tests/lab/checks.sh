@@ -22,6 +22,13 @@ check_data() {
     done
 }
 
+check_uses_own_member() {
+    local board
+    for board; do
+        until_true "k3s on $board has one endpoint" as_root "$board" grep -xF -- --endpoints=https://127.0.0.1:2379 /run/k3s/flags
+    done
+}
+
 # status_is BOARD JQ_CONDITION
 status_is() {
     local status

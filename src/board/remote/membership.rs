@@ -27,7 +27,7 @@ const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 /// A connection to a cluster that had a quorum at the last request.
 pub struct Quorum {
-    client: Client,
+    pub client: Client,
     /// As of the last request.
     pub view: ClusterView,
 }

@@ -29,6 +29,10 @@ task_upgrade() {
     done
     if ((${#members[@]} > 1)); then
         install_package laptop
+        on pi1 "sudo grep -F $(address pi2) /run/k3s/flags; sudo bramble status"
+        said 'bramble cluster sync --ssh'
+        on laptop 'bramble cluster sync --ssh'
+        check_uses_own_member "${members[@]}"
         rehearsed laptop 'bramble cluster renew --ssh'
     fi
     until_true "the newest backup has k3s's token" backup_has_token pi1 /mnt/usb/bramble

@@ -199,19 +199,27 @@ task_purge_member() {
     check_healthy
 }
 
-# k3s's endpoints follow a board that leaves and returns.
+# The k3s of a board that leaves uses the other members, until the board returns.
 task_remove_add() {
+    local redirect='sudo bramble cluster install /etc/bramble-cluster --remove pi3'
+    refused pi3 "$redirect" 'still in use'
     rehearsed laptop 'bramble cluster remove pi3 --ssh'
     fails pi3 'sudo bramble status' 'bramble.service is turned off'
-    members=(pi1 pi2)
     check_data
-    ! as_root pi1 grep -F "$(address pi3)" /run/k3s/flags || fail "k3s should have dropped pi3"
+    on pi3 'grep renew-deadline=30s /etc/rancher/k3s/config.yaml.d/bramble.yaml'
+    changes_nothing on pi3 "$redirect"
+    members=(pi1 pi2)
     check_healthy
+    on laptop "bramble cluster add $(places pi3)--ssh --yes"
+    check_uses_own_member pi3
+    on pi3 '! grep renew-deadline /etc/rancher/k3s/config.yaml.d/bramble.yaml'
+    cut_power pi3
+    on laptop 'bramble cluster remove pi3 --ssh'
     set_up pi3
     rehearsed laptop "bramble cluster add $(places pi3)--ssh"
     members=(pi1 pi2 pi3)
     join_k3s pi3
-    until_true "k3s knows pi3 again" as_root pi1 grep -F "$(address pi3)" /run/k3s/flags
+    check_uses_own_member pi1 pi2 pi3
     check_healthy
 }
 

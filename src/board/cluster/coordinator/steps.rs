@@ -2,6 +2,7 @@
 
 use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
+use crate::board::cluster::pki::kubernetes::{K3S_SETTINGS, OWN_MEMBER};
 use crate::board::machine::folder::{INSTALLED, ROSTER};
 use crate::escape::shell_word;
 use crate::terminal::{Plan, Result, failure, warn};
@@ -50,8 +51,15 @@ impl Steps<'_> {
             println_lossy!("\nDisabling bramble.service on {}.", board.name);
             // The address may belong to another machine by now.
             let is_this_board = format!("grep -qx \"this {}\" {INSTALLED}/{ROSTER}", board.name);
-            if let Err(why) = self.options.ssh.run_as_root_if(&board.addresses[0], &is_this_board, DISABLE) {
-                println_escaped!("Skipping {}: {why}. If it still runs, run `sudo {DISABLE}` there.", board.name);
+            let redirect = self.redirect_command();
+            // A server that has all endpoints needs no change, and its release may lack the command.
+            let uses_own_member = format!("grep -qs {OWN_MEMBER}.$ {INSTALLED}/{K3S_SETTINGS} || exit 0");
+            let run = |condition: &str, command: &str| self.options.ssh.run_as_root_if(&board.addresses[0], condition, command);
+            if let Err(why) = run(&is_this_board, DISABLE).and_then(|()| run(&uses_own_member, &redirect)) {
+                println_escaped!(
+                    "Skipping {}: {why}. If it still runs, run `sudo {DISABLE}` there, and `sudo {redirect}` for its k3s.",
+                    board.name
+                );
             }
         }
         if self.rollout.must_reach_all && !self.rollout.gaps.is_empty() {
@@ -59,6 +67,12 @@ impl Steps<'_> {
         }
         println_lossy!("\nThe folders are installed.");
         Ok(())
+    }
+
+    /// The command that points the k3s of a removed board at the remaining members.
+    fn redirect_command(&self) -> String {
+        let removals: String = self.rollout.disabled.iter().map(|board| format!(" --remove {}", board.name)).collect();
+        format!("bramble cluster install {INSTALLED}{removals}")
     }
 
     fn install(&self) -> Result<()> {
@@ -107,7 +121,9 @@ impl Steps<'_> {
             println_escaped!("  scp -r {source} {target} && ssh -t {login} sudo bramble cluster install {name}{flags}");
         }
         for board in &self.rollout.disabled {
-            println_lossy!("  ssh -t {} sudo {DISABLE}", ssh.login(&board.addresses[0]));
+            for command in [DISABLE, &self.redirect_command()] {
+                println_lossy!("  ssh -t {} sudo {command}", ssh.login(&board.addresses[0]));
+            }
         }
     }
 }

@@ -17,6 +17,7 @@ use crate::board::cluster::member::configuration;
 use crate::board::cluster::member::settings::MemberSettings;
 use crate::board::cluster::pki::certificates::{self, Authority, Issuance};
 use crate::board::cluster::pki::client_folder;
+use crate::board::cluster::pki::kubernetes::Endpoints;
 use crate::board::cluster::pki::record::Record;
 use crate::board::cluster::pki::roster::{Board, RosterFile};
 use crate::board::machine::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, ROSTER};
@@ -145,7 +146,7 @@ impl<'a> Workspace<'a> {
         for client in &self.directory.clients {
             fill(&client_folder::folder_name(client), &|path, issuance| {
                 authority.issue_client(client, path, issuance)?;
-                client_folder::write_environment(path, roster)
+                client_folder::write_settings(path, roster)
             })?;
         }
         Ok(())
@@ -163,7 +164,7 @@ impl<'a> Workspace<'a> {
         for board in &record.roster.boards {
             let path = dir.join(&board.name);
             record.write_keys(&path)?;
-            configuration::write(&MemberSettings::new(&record.roster, board), &path, &record.roster, board, record.generation)?;
+            configuration::write(&MemberSettings::new(&record.roster, board), &path, record, board, Endpoints::OwnMember)?;
             record.write_history(&path)?;
         }
         record.write_history(dir)

@@ -11,9 +11,10 @@ use std::time::Instant;
 use super::install_plan::{Action, Decision, Doubt, Folder, InstallFacts};
 use super::restart::StartedWith;
 use super::settings::MemberSettings;
-use super::{configuration, founding, peer_urls, rejoin, removal, report};
+use super::{configuration, endpoints, founding, peer_urls, rejoin, removal, report};
 use crate::board::backup::resume_on_new_card;
 use crate::board::cluster::pki::certificates;
+use crate::board::cluster::pki::kubernetes::Endpoints;
 use crate::board::cluster::pki::record::{Record, read_list};
 use crate::board::cluster::pki::roster::{Board, PEER_PORT};
 use crate::board::k3s::model;
@@ -54,6 +55,7 @@ struct Installer<'a> {
     /// The record to install.
     record: Record,
     settings: MemberSettings,
+    endpoints: Endpoints,
 }
 
 /// Installs the folder `dir`, and returns when this board is a voting member.
@@ -63,14 +65,15 @@ pub fn run(dir: &str, options: &InstallArgs, invocation: &Invocation) -> Result<
     let removals: String = options.remove.iter().map(|name| format!(" --remove {}", shell_argument(name))).collect();
     let by_hand = format!("sudo bramble cluster install {}{removals}", location_word(dir));
     // The copy that `--ssh` makes has another name, and ends with the connection.
-    let line = if path.ends_with(&board.name) { by_hand } else { "bramble cluster sync --ssh".into() };
+    let line =
+        if path.ends_with(&board.name) || path == Path::new(INSTALLED) { by_hand } else { "bramble cluster sync --ssh".into() };
     operation::run(Kind::Install, Some(line), invocation, |operation| install(path, options, operation))
 }
 
 /// Fails unless `dir` is an intact folder of this board.
 fn check_folder(dir: &Path, options: &InstallArgs) -> Result<Folder> {
     let folder = read_folder(dir)?;
-    if options.remove.contains(&folder.board.name) {
+    if options.remove.contains(&folder.board.name) && dir != Path::new(INSTALLED) {
         return Err(misuse(format!("{} cannot remove itself", folder.board.name)).remedy("use --remove on a board that stays"));
     }
     certificates::check(dir)?;
@@ -81,11 +84,15 @@ fn check_folder(dir: &Path, options: &InstallArgs) -> Result<Folder> {
 pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Result<()> {
     let folder = check_folder(dir, options)?;
     let board = folder.board.clone();
+    if options.remove.contains(&board.name) {
+        return endpoints::use_other_members(&folder, &options.remove, operation);
+    }
     let mut service = Service::inspect_directories()?;
     service.check_disk_is_mounted()?;
     service.boards = Some((folder.record.roster.clone(), board.clone()));
     service.tls = client_tls(dir, &folder.record);
-    let (facts, others) = inspect(&service, dir, folder, options)?;
+    let (facts, mut others) = inspect(&service, dir, folder, options)?;
+    let endpoints = endpoints::choose(&mut others, &board.name);
     let (mut record, warnings) = facts.record()?;
     // The revocations also outlast a damaged or half-installed folder.
     record.revoked.merge(&read_list(&Path::new(INSTALLED).join(REVOKED)).unwrap_or_default());
@@ -105,7 +112,9 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
         Some(Doubt::GiveUp(_)) | None => Question::IfRisky,
     };
     match (operation.agree(&plan), &decision.1) {
-        (Ok(true), _) => Installer { service, dir, options, facts, record, settings }.act(&decision, others, operation),
+        (Ok(true), _) => {
+            Installer { service, dir, options, facts, record, settings, endpoints }.act(&decision, others, operation)
+        }
         (Err(error), Some(Doubt::GiveUp(problem))) => Err(error.within(&format!("this board's store {problem}:"))),
         (answer, _) => answer.map(drop),
     }
@@ -272,7 +281,7 @@ impl Installer<'_> {
         for name in [CLIENT_KEY, CLIENT_CERT, MEMBER_CERT, MEMBER_KEY, CA_CERT] {
             folder::write(&target.join(name), &folder::read(&self.dir.join(name))?)?;
         }
-        configuration::write(&self.settings, target, &self.record.roster, &self.facts.folder.board, self.record.generation)?;
+        configuration::write(&self.settings, target, &self.record, &self.facts.folder.board, self.endpoints)?;
         self.record.write_history(target)?;
         folder::write(Path::new(CLUSTER_DROP_IN), &self.settings.drop_in())?;
         // The cluster's certificates replace those for loopback. This also makes systemd read both drop-ins.

@@ -5,6 +5,7 @@
 //! install.rs       `install`, which makes a board match its folder
 //! install_plan.rs  its decisions, without I/O
 //! settings.rs      the variables that it gives to the service
+//! endpoints.rs     the members that it names to this board's Kubernetes server
 //! founding.rs      when it may found an empty cluster
 //! restart.rs       when it restarts a running member
 //! peer_urls.rs     how it updates the URLs of boards that have moved
@@ -15,6 +16,7 @@
 //! ```
 
 pub mod configuration;
+mod endpoints;
 mod founding;
 pub mod install;
 pub mod install_plan;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use super::kubernetes::{self, Endpoints};
 use super::roster::{CLIENT_PORT, MAX_NAME_BYTES, Roster};
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY};
 use crate::error::Fault;
@@ -11,6 +12,8 @@ use crate::terminal::Result;
 /// Starts the name of a client's folder. A board's name has no underscore.
 const FOLDER_PREFIX: &str = "client_";
 const ENVIRONMENT: &str = "client.env";
+/// The place of the folder on a Kubernetes server.
+const INSTALLED: &str = "/etc/bramble-client";
 
 /// Whether `text` can name a client. Such a name needs no escaping in a path or a shell command.
 pub fn is_name(text: &str) -> bool {
@@ -35,13 +38,14 @@ pub fn list(dir: &Path) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Writes the variables for `etcdctl` and `bramble` into a client's folder.
-pub fn write_environment(dir: &Path, roster: &Roster) -> Result<()> {
+/// Writes the settings of `etcdctl`, `bramble` and Kubernetes into a client's folder.
+pub fn write_settings(dir: &Path, roster: &Roster) -> Result<()> {
     let endpoints = roster.join(",", &|board| board.url(CLIENT_PORT));
     let text = format!(
         "# Source this file from within its folder.\nexport ETCDCTL_ENDPOINTS='{endpoints}'\n\
          export ETCDCTL_CACERT=\"$PWD/{CA_CERT}\"\nexport ETCDCTL_CERT=\"$PWD/{CLIENT_CERT}\"\n\
          export ETCDCTL_KEY=\"$PWD/{CLIENT_KEY}\"\n"
     );
-    folder::write(&dir.join(ENVIRONMENT), &text)
+    folder::write(&dir.join(ENVIRONMENT), &text)?;
+    kubernetes::write(dir, INSTALLED, Endpoints::Remote, &roster.boards)
 }

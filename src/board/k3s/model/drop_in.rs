@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::config::{ENDPOINT, Origin, Settings};
 use super::elections;
+use crate::board::cluster::pki::kubernetes::{DEADLINES_COMMENT, K3S_SETTINGS};
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED};
 use crate::board::machine::paths::K3S_DROP_IN;
 use crate::board::machine::service::{Service, reload_units};
@@ -100,6 +101,7 @@ impl DropIn {
             Some((name, value)) => {
                 format!("Environment=K3S_DATASTORE_{}={}\n", name.to_ascii_uppercase(), value.trim_matches('"'))
             }
+            None if line.ends_with(DEADLINES_COMMENT) => String::new(),
             None => format!("{line}\n"),
         };
         let directives: String = folder_settings()?.lines().map(convert).collect();
@@ -151,6 +153,7 @@ fn operators_lines(config: &str) -> String {
     let is_own = |line: &str| {
         [folder::NOTICE, NOTICE, STAMP, "datastore-", "---"].iter().any(|own| line.starts_with(own))
             || elections::is_own_line(line)
+            || line.ends_with(DEADLINES_COMMENT)
     };
     config.lines().filter(|line| !is_own(line)).map(|line| format!("{line}\n")).collect()
 }
@@ -158,7 +161,7 @@ fn operators_lines(config: &str) -> String {
 fn folder_settings() -> Result<String> {
     let read = |name: &str| folder::read(&Path::new(INSTALLED).join(name));
     // A new certificate has the old one's path, and needs a restart too.
-    Ok(format!("{}{STAMP}{:08x}\n", read("k3s.yaml")?, crc32c(read(CLIENT_CERT)?.as_bytes())))
+    Ok(format!("{}{STAMP}{:08x}\n", read(K3S_SETTINGS)?, crc32c(read(CLIENT_CERT)?.as_bytes())))
 }
 
 fn write_file(path: &Path, text: &str, is_public: bool) -> Result<()> {

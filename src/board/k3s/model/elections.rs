@@ -4,9 +4,8 @@
 //! which a pause of ten seconds causes. Three can be turned off. k3s's own can only be slowed down.
 
 use super::config::{Origin, Settings};
+use crate::board::cluster::pki::kubernetes::ELECTING_COMPONENTS as COMPONENTS;
 
-/// The settings that pass arguments to the components with an election.
-const COMPONENTS: [&str; 3] = ["kube-controller-manager-arg", "kube-scheduler-arg", "kube-cloud-controller-manager-arg"];
 /// The end of a line that appends to the owner's arguments.
 const OFF: &str = "+: [leader-elect=false] # while this is the only server";
 /// The timings of k3s's own election. The holder is the host's name, so a restart does not wait for the lease to expire.

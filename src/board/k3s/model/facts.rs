@@ -9,6 +9,7 @@ use super::record::K3sRecord;
 use super::snapshots::Snapshots;
 use super::token::{Fit, Tokens};
 use crate::backup::Attachments;
+use crate::board::cluster::pki::kubernetes::OWN_MEMBER;
 use crate::board::machine::service::Service;
 use crate::board::machine::store::Store;
 use crate::board::remote::membership::{REQUEST_TIMEOUT, describe};
@@ -73,8 +74,10 @@ pub struct K3sFacts {
     pub has_lost_drop_in: bool,
     /// Whether k3s and the service disagree about TLS.
     pub is_misconnected: bool,
-    /// Whether k3s knows only one member of a cluster.
+    /// Whether k3s knows only one member of a cluster, which does not relay it.
     pub lacks_second_endpoint: bool,
+    /// Whether it connects to several, although this board's member could relay it.
+    pub has_all_endpoints: bool,
     /// Whether the running k3s has its SQLite database open, whatever its settings say now.
     pub serves_sqlite: bool,
     /// Whether Bramble's drop-in turns the leader elections off.
@@ -147,6 +150,7 @@ impl K3sFacts {
         let carried = carried_files(service);
         let listeners = &service.config.listen_client_urls;
         let value = |name: &str| settings.get(name).map_or("", |setting| &setting.value);
+        let has_several = value(ENDPOINT).contains(',');
         let uses_tls = value(ENDPOINT).starts_with("https:");
         let lacks_certificate = service.has_loopback_tls()
             && !(value("datastore-keyfile").starts_with(LOOPBACK_TLS_DIR) && service.tuning.has_its_keys());
@@ -168,7 +172,8 @@ impl K3sFacts {
             has_server_settings: drop_in.has_server_settings(),
             has_lost_drop_in: !drop_in.texts.unit.is_empty() && !drop_in.has_server_settings(),
             is_misconnected: listeners.iter().all(|url| url.tls != uses_tls) || uses_tls && lacks_certificate,
-            lacks_second_endpoint: service.config.initial_cluster.len() > 1 && !value(ENDPOINT).contains(','),
+            lacks_second_endpoint: service.config.initial_cluster.len() > 1 && !has_several && value(ENDPOINT) != OWN_MEMBER,
+            has_all_endpoints: service.boards.is_some() && service.found.is_running() && has_several,
             serves_sqlite: k3s.serves_sqlite(),
             has_lost_snapshot_place: etcd.root.exists() && service.has_default_backups() && Snapshots::of(settings).had_own_place,
             has_separate_wal: etcd.db.exists()
@@ -291,6 +296,7 @@ impl K3sFacts {
             has_lost_drop_in: false,
             is_misconnected: false,
             lacks_second_endpoint: false,
+            has_all_endpoints: false,
             serves_sqlite: false,
             stops_elections: false,
             owner_stops_elections: false,

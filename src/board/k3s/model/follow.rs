@@ -13,6 +13,7 @@ use super::handover::is_held;
 use super::installation::{Activity, Installation, Role, names_a_board};
 use super::token::Fit;
 use super::{elections, report};
+use crate::board::cluster::pki::kubernetes::DEADLINES_COMMENT;
 use crate::board::cluster::pki::roster::Board;
 use crate::board::machine::folder::{self, NOTICE};
 use crate::board::machine::paths::{K3S_DROP_IN, RESTART_MARKER};
@@ -41,7 +42,9 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
     let is_generated = uses_variables || drop_in.texts.config.starts_with(NOTICE) && origin == Some(&own);
     let datastore = Datastore::detect(settings, &|urls| is_generated || urls.split(',').any(|url| names_a_board(url, boards)));
     let has_other_plans = origin.is_some() || ["cluster-init", "server"].iter().any(|name| settings.get(name).is_some());
-    let (texts, path) = match choose(role, &datastore, uses_variables, has_other_plans) {
+    // The deadlines of the elections have no variables.
+    let needs_config = matches!(role, Role::Server(_)) && drop_in.with_folder()?.config.contains(DEADLINES_COMMENT);
+    let (texts, path) = match choose(role, &datastore, uses_variables && !needs_config, has_other_plans) {
         Channel::Config => (drop_in.with_folder()?, &*drop_in.path),
         Channel::Variables => (drop_in.with_folder_variables()?, Path::new(K3S_DROP_IN)),
         Channel::Nowhere if origin.is_none() && belongs_to_store(installation) => (drop_in.with_folder()?, &*drop_in.path),

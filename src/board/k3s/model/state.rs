@@ -89,7 +89,7 @@ pub fn assess(facts: &K3sFacts) -> K3sReport {
             let message = "A change of k3s's datastore has not finished: unless it still runs, repeat it.";
             vec![finding("switch-unfinished", message, command.line())]
         }
-        _ if state == State::Switched => [second_server, activity, lost_snapshots, single_endpoint, improvement]
+        _ if state == State::Switched => [second_server, activity, lost_snapshots, single_endpoint, all_endpoints, improvement]
             .iter()
             .filter_map(|check| check(facts))
             .collect(),
@@ -232,6 +232,12 @@ fn single_endpoint(facts: &K3sFacts) -> Option<Finding> {
     let message = "k3s knows only one member, and fails while that one is out of service: list all members in datastore-endpoint, and \
                    restart k3s.";
     facts.lacks_second_endpoint.then(|| finding(K3sReport::ADVICE, message, RESTART))
+}
+
+fn all_endpoints(facts: &K3sFacts) -> Option<Finding> {
+    let message = "k3s connects to every board, so a dead one can make it restart: once all boards are upgraded, point it at this \
+                   board's member.";
+    facts.has_all_endpoints.then(|| finding(K3sReport::ADVICE, message, "bramble cluster sync --ssh"))
 }
 
 fn not_installed() -> Finding {

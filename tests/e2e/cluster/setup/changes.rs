@@ -86,7 +86,11 @@ fn remove_can_be_repeated_and_keeps_one_board() {
     for _ in 0..2 {
         let output = cluster(dir, "remove", &["pi1"]).success();
         let disable = "192.0.2.1 systemctl disable --now bramble";
-        assert_eq!(steps(&output), ["192.0.2.2 install pi2 --remove pi1", "192.0.2.3 install pi3 --remove pi1", disable]);
+        let redirect = "192.0.2.1 install /etc/bramble-cluster --remove pi1";
+        assert_eq!(
+            steps(&output),
+            ["192.0.2.2 install pi2 --remove pi1", "192.0.2.3 install pi3 --remove pi1", disable, redirect]
+        );
         assert!(output.contains("tolerate no failure") && output.contains("bramble cluster revoke pi1"), "{output}");
         assert!(roster(dir).ends_with("\npi2=192.0.2.2 founder\npi3=192.0.2.3\n"));
     }
@@ -138,7 +142,10 @@ fn client_is_no_board() {
     cluster(dir, "move", &["pi2=192.0.2.9"]).success();
     assert!(cluster(dir, "renew", &[]).success().contains("client_app, client_localhost"));
     let renewed: Vec<String> = changed(dir, &issued).into_iter().filter(|name| name.starts_with("client_app/")).collect();
-    assert_eq!(renewed, ["client_app/client.crt", "client_app/client.env", "client_app/gateway.crt"]);
+    assert_eq!(
+        renewed,
+        ["client.crt", "client.env", "gateway.crt", "k3s.yaml", "kubeadm.yaml"].map(|name| format!("client_app/{name}"))
+    );
 }
 
 #[test]

@@ -73,8 +73,9 @@ fn init_writes_private_folders_and_overwrites_nothing() {
         assert_eq!(text.contains(&written["ca.key"]), name == "ca.key");
         assert!(!name.ends_with(".crt") || validity(text).0 == 0, "{name} is not valid in 1970");
     }
-    let endpoints = "datastore-endpoint: \"https://pi1:2379,https://10.0.0.2:2379,https://[fd00::3]:2379\"\n";
-    assert!(written["pi2/k3s.yaml"].contains(endpoints));
+    assert!(written["pi2/k3s.yaml"].contains("datastore-endpoint: \"https://127.0.0.1:2379\"\n"));
+    assert!(written["pi2/kubeadm.yaml"].contains("endpoints: [\"https://127.0.0.1:2379\"]\n"));
+    assert!(written["pi2/client.env"].contains("'https://pi1:2379,https://10.0.0.2:2379,https://[fd00::3]:2379'"));
 
     // An interruption leaves some files missing.
     fs::remove_dir_all(dir.join("pi3")).unwrap();
@@ -206,8 +207,13 @@ fn generated_endpoints_need_no_mdns() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("ca");
     cluster(&dir, "init", &["pi1=pi1.local", "pi2=pi2.local,10.0.0.2", "pi3=PI3.LOCAL"]).success();
+    cluster(&dir, "client", &["server"]).success();
     let written = files(&dir);
-    assert!(written["pi1/k3s.yaml"].contains(r#" "https://127.0.0.1:2379,https://10.0.0.2:2379""#));
-    assert!(written["pi1/kubeadm.yaml"].contains(r#"["https://127.0.0.1:2379", "https://10.0.0.2:2379"]"#));
+    for (name, deadline, count) in [("k3s.yaml", "renew-deadline=30s", 3), ("kubeadm.yaml", "renew-deadline, value: 30s", 2)] {
+        let remote = &written[&format!("client_server/{name}")];
+        assert!(remote.contains(r#""https://10.0.0.2:2379""#) && !remote.contains("127.0.0.1"), "{remote}");
+        assert_eq!(remote.matches(deadline).count(), count, "{remote}");
+        assert!(!written[&format!("pi1/{name}")].contains(deadline));
+    }
     assert!(written["pi1/client.env"].contains("'https://127.0.0.1:2379,https://10.0.0.2:2379'"));
 }

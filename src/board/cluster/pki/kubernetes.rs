@@ -1,0 +1,72 @@
+//! The datastore settings of a Kubernetes server, for k3s and for kubeadm.
+
+use std::path::Path;
+
+use super::roster::{Board, CLIENT_PORT};
+use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, NOTICE};
+use crate::terminal::Result;
+
+/// The endpoint at which a board's member serves its own server, or relays it.
+pub const OWN_MEMBER: &str = "https://127.0.0.1:2379";
+pub const K3S_SETTINGS: &str = "k3s.yaml";
+/// k3s's settings that pass arguments to the components with an election.
+pub const ELECTING_COMPONENTS: [&str; 3] =
+    ["kube-controller-manager-arg", "kube-scheduler-arg", "kube-cloud-controller-manager-arg"];
+/// The end of each line that extends the deadlines of an election.
+pub const DEADLINES_COMMENT: &str = " # to outlast a dead member's connection";
+/// kube-apiserver sends requests to a dead endpoint for 10 s, which is also the default deadline. k3s's own election has these.
+const DEADLINES: [(&str, &str); 2] = [("leader-elect-lease-duration", "45s"), ("leader-elect-renew-deadline", "30s")];
+
+/// The members that a server connects to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Endpoints {
+    OwnMember,
+    /// All of them, from a board whose member has no other to relay to.
+    All,
+    /// All of them, from a machine without a member.
+    Remote,
+}
+
+impl Endpoints {
+    /// Go's resolver has no mDNS, so a board with only `.local` names is left out, and the own member takes its place.
+    pub fn urls(self, boards: &[Board]) -> Vec<String> {
+        let url = |board: &Board| {
+            let address = board.addresses.iter().find(|address| !address.ends_with(".local"))?;
+            Some(Board { addresses: vec![address.clone()], ..board.clone() }.url(CLIENT_PORT))
+        };
+        // A replacement reorders the roster, and k3s restarts at any change of its endpoints.
+        let mut sorted: Vec<&Board> = boards.iter().collect();
+        sorted.sort_by_key(|board| &board.name);
+        let urls: Vec<String> = sorted.iter().copied().filter_map(url).collect();
+        match self {
+            Endpoints::OwnMember => vec![OWN_MEMBER.into()],
+            Endpoints::All if urls.len() < boards.len() => [vec![OWN_MEMBER.into()], urls].concat(),
+            // Without an endpoint, k3s would start on SQLite. These work once they are in `/etc/hosts`.
+            Endpoints::Remote if urls.is_empty() => sorted.iter().map(|board| board.url(CLIENT_PORT)).collect(),
+            Endpoints::All | Endpoints::Remote => urls,
+        }
+    }
+}
+
+/// Writes `k3s.yaml` and `kubeadm.yaml` into `dir`, for a server that has its certificates in `installed`.
+pub fn write(dir: &Path, installed: &str, endpoints: Endpoints, boards: &[Board]) -> Result<()> {
+    let urls = endpoints.urls(boards);
+    let [ca, cert, key] = [CA_CERT, CLIENT_CERT, CLIENT_KEY].map(|name| format!("{installed}/{name}"));
+    let mut k3s = format!(
+        "{NOTICE}\ndatastore-endpoint: \"{}\"\ndatastore-cafile: {ca}\ndatastore-certfile: {cert}\ndatastore-keyfile: {key}\n",
+        urls.join(",")
+    );
+    let mut kubeadm = format!(
+        "{NOTICE}\napiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\netcd:\n  external:\n    \
+         endpoints: [\"{}\"]\n    caFile: {ca}\n    certFile: {cert}\n    keyFile: {key}\n",
+        urls.join("\", \"")
+    );
+    if endpoints == Endpoints::Remote {
+        let flags = DEADLINES.map(|(name, value)| format!("{name}={value}")).join(", ");
+        k3s.extend(ELECTING_COMPONENTS.map(|setting| format!("{setting}+: [{flags}]{DEADLINES_COMMENT}\n")));
+        let arguments = DEADLINES.map(|(name, value)| format!("    - {{name: {name}, value: {value}}}\n")).concat();
+        kubeadm.extend(["controllerManager", "scheduler"].map(|component| format!("{component}:\n  extraArgs:\n{arguments}")));
+    }
+    folder::write(&dir.join(K3S_SETTINGS), &k3s)?;
+    folder::write(&dir.join("kubeadm.yaml"), &kubeadm)
+}
