@@ -1,7 +1,7 @@
 //! Explains from systemd's state why `bramble.service` does not respond. This needs no privileges.
 //!
 //! The server reports each phase of its startup, and the cause of its exit, as the unit's status text. systemd clears that text
-//! at the next start, two seconds later, and only then is the journal needed.
+//! at the next start, a second later, and only then is the journal needed.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
