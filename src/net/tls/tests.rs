@@ -301,6 +301,36 @@ fn revocation_applies_immediately() {
 }
 
 #[test]
+fn policy_changes_with_every_demand_of_a_client() {
+    let files = Files::new();
+    let base = Tls { crl_file: Some(files.path("crl")), ..files.mutual() };
+    files.write("crl", files.authority.revoke(&[]).pem().unwrap());
+    files.write("other-ca.pem", TestCa::new().pem);
+    let acceptor = TlsAcceptor::new(&base).unwrap();
+    let original = acceptor.policy().unwrap();
+    for changed in [
+        files.server(),
+        Tls { trusted_ca_file: Some(files.path("other-ca.pem")), ..base.clone() },
+        Tls { client_cert_auth: false, ..base.clone() },
+        Tls { allowed_cns: vec!["root".into()], ..base.clone() },
+        Tls { allowed_hostnames: vec!["root".into()], ..base.clone() },
+        Tls { min_version: TlsVersion::Tls13, ..base.clone() },
+    ] {
+        assert_ne!(policy::read(&changed).unwrap(), original, "{changed:?}");
+    }
+    let reloaded = || {
+        acceptor.reload();
+        acceptor.policy()
+    };
+    files.write_pair(&files.authority.sign("pi2", 2, &["pi2", "localhost"]));
+    assert_eq!(reloaded(), Some(original));
+    files.write("crl", files.authority.revoke(&[7]).pem().unwrap());
+    assert_ne!(reloaded().unwrap(), original);
+    files.write_pair(&files.authority.sign("pi2", 3, &["pi2"]));
+    assert_eq!(reloaded(), None);
+}
+
+#[test]
 fn sessions_are_not_resumed() {
     let files = Files::new();
     let acceptor = TlsAcceptor::new(&files.mutual()).unwrap();
