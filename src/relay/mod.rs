@@ -31,8 +31,6 @@ use target::{POLL_INTERVAL, Target, Targets};
 
 /// How long a connection may take to send its ClientHello. A slower one is left to this member.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a connection waits for a first sign of a compatible member.
-const SEARCH_TIME: Duration = Duration::from_secs(2);
 /// A connection that nothing has served for this long is closed. gRPC's clients have given it up by then.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 /// A relayed connection would be cut at the exit, so a shutdown relays only once it has taken this long.
@@ -212,7 +210,7 @@ impl Relay {
         let is_relayable = with_timeout(&*self.context.timers, HELLO_TIMEOUT, hello::may_be_relayed(socket)).await == Some(true);
         while accepted.elapsed() < MAX_WAIT {
             let phase = self.phase();
-            let expects_target = is_relayable && (self.targets.has_met_compatible() || accepted.elapsed() < SEARCH_TIME);
+            let expects_target = is_relayable && (phase == Phase::Stopping || self.targets.is_expected());
             match route(phase, expects_target) {
                 Route::Local => return self.serve_locally(incoming),
                 Route::Close => return,

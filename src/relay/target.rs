@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_io::Timer;
 use bytes::Bytes;
@@ -27,6 +27,8 @@ const SILENCE: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A target is kept through this many answers without a leader, which outlast an election.
 const MAX_LEADERLESS_ANSWERS: u32 = 20;
+/// How long a member that has not answered may still turn out to be a target.
+const SEARCH_TIME: Duration = Duration::from_secs(5);
 const LOOKUP_WAIT: Duration = Duration::from_secs(1);
 /// How long the relayed requests may take to finish after their target has left service.
 const LEFT_GRACE: Duration = Duration::from_millis(500);
@@ -98,7 +100,11 @@ struct State {
     polls: BTreeMap<String, smol::Task<()>>,
     /// The oldest comes first, so that the choice changes only if it has to.
     found: Vec<Arc<Target>>,
-    has_met_compatible: bool,
+    peers: RelayPeers,
+    /// For each peer URL that has answered, whether its member is a target whenever it serves.
+    is_suitable: BTreeMap<String, bool>,
+    /// When the polls began.
+    since: Option<Instant>,
 }
 
 impl Targets {
@@ -110,11 +116,14 @@ impl Targets {
     pub fn watch(self: &Arc<Self>, peers: RelayPeers) {
         let mut state = self.lock();
         state.polls.retain(|url, _| peers.peer_urls.contains(url));
-        state.has_met_compatible &= !peers.peer_urls.is_empty();
-        for url in peers.peer_urls {
-            let poll = self.clone().poll(peers.cluster_id, url.clone());
-            state.polls.entry(url).or_insert_with(|| self.context.executor.spawn(poll));
+        state.is_suitable.retain(|url, _| peers.peer_urls.contains(url));
+        if state.polls.is_empty() {
+            state.since = Some(Instant::now());
         }
+        for url in &peers.peer_urls {
+            state.polls.entry(url.clone()).or_insert_with(|| self.context.executor.spawn(self.clone().poll(url.clone())));
+        }
+        state.peers = peers;
     }
 
     /// The target for a new connection.
@@ -124,26 +133,30 @@ impl Targets {
         found.first().cloned()
     }
 
-    /// Whether this search has met a member that is a target whenever it serves.
-    pub fn has_met_compatible(&self) -> bool {
-        self.lock().has_met_compatible
+    /// Whether a target is worth waiting for.
+    pub fn is_expected(&self) -> bool {
+        let state = self.lock();
+        let awaits_answer =
+            state.is_suitable.len() < state.polls.len() && state.since.is_some_and(|since| since.elapsed() < SEARCH_TIME);
+        awaits_answer || state.is_suitable.values().any(|is_suitable| *is_suitable)
     }
 
-    async fn poll(self: Arc<Self>, cluster_id: u64, url: String) {
+    async fn poll(self: Arc<Self>, url: String) {
         loop {
             // The transport logs why a peer cannot be reached.
             if let Ok(connection) = DiscoveryConnection::open(&self.context, &url).await {
-                self.poll_connection(cluster_id, connection).await;
+                self.poll_connection(&url, connection).await;
             }
             Timer::after(RETRY_DELAY).await;
         }
     }
 
     /// Returns once the member is silent, or its client port has failed.
-    async fn poll_connection(&self, cluster_id: u64, mut connection: DiscoveryConnection) {
+    async fn poll_connection(&self, url: &str, mut connection: DiscoveryConnection) {
         let mut watched: Option<Watched> = None;
         let mut leaderless_answers = 0;
         while let Some(offer) = self.ask(&mut connection).await {
+            let cluster_id = self.lock().peers.cluster_id;
             let verdict = judge(&offer, cluster_id, self.tls.policy());
             leaderless_answers = if verdict == Verdict::Leaderless { leaderless_answers + 1 } else { 0 };
             match (&watched, verdict) {
@@ -155,8 +168,8 @@ impl Targets {
                     target.release(LEFT_GRACE);
                     watched = None;
                 }
-                (None, Verdict::Incompatible) => {}
-                (None, _) => watched = self.consider(offer, verdict).await,
+
+                (None, _) => watched = self.consider(url, offer, verdict).await,
             }
             Timer::after(POLL_INTERVAL).await;
         }
@@ -170,12 +183,15 @@ impl Targets {
         RelayOffer::decode(response?.ok()?).ok()
     }
 
-    /// Makes a compatible member a target, if it serves at a suitable address.
-    async fn consider(&self, offer: RelayOffer, verdict: Verdict) -> Option<Watched> {
+    /// Makes a compatible member a target, if it serves at a suitable address. It must count this member among its own,
+    /// though not from then on: a repair removes the member, and adds it under a new id.
+    async fn consider(&self, url: &str, offer: RelayOffer, verdict: Verdict) -> Option<Watched> {
         let addresses = addresses(&offer.client_urls).await;
         let mut state = self.lock();
-        state.has_met_compatible |= !addresses.is_empty();
-        if addresses.is_empty() || verdict != Verdict::Serving {
+        let has_same_history = offer.member_ids.contains(&state.peers.member_id);
+        let is_suitable = verdict != Verdict::Incompatible && has_same_history && !addresses.is_empty();
+        state.is_suitable.insert(url.to_owned(), is_suitable);
+        if !is_suitable || verdict != Verdict::Serving {
             return None;
         }
         let target = Arc::new(Target { name: offer.name, addresses, grace: OnceCell::new() });

@@ -22,12 +22,17 @@ pub(crate) struct RelayOffer {
     pub is_serving: bool,
     #[prost(bool, tag = "135")]
     pub has_leader: bool,
+    /// A recovered cluster keeps its id, but lacks the members that have the former history.
+    #[prost(fixed64, repeated, tag = "136")]
+    pub member_ids: Vec<u64>,
 }
 
 /// The members that may be asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RelayPeers {
     pub cluster_id: u64,
+    /// The member that asks.
+    pub member_id: u64,
     pub peer_urls: Vec<String>,
 }
 
@@ -48,7 +53,11 @@ mod tests {
             policy: vec![9],
             is_serving: true,
             has_leader: true,
+            member_ids: vec![3],
         };
-        assert_eq!(offer.encode_to_vec(), b"\x90\x08\x07\x9a\x08\x01n\xa2\x08\x01u\xaa\x08\x01\x09\xb0\x08\x01\xb8\x08\x01");
+        assert_eq!(
+            offer.encode_to_vec(),
+            b"\x90\x08\x07\x9a\x08\x01n\xa2\x08\x01u\xaa\x08\x01\x09\xb0\x08\x01\xb8\x08\x01\xc2\x08\x08\x03\0\0\0\0\0\0\0"
+        );
     }
 }

@@ -16,11 +16,17 @@ impl Handle {
     pub(crate) fn relay_peers(&self) -> Option<RelayPeers> {
         let (own, others): (Vec<_>, Vec<_>) = self.members().into_iter().partition(|member| member.id == self.member_id());
         let peer_urls = others.into_iter().flat_map(|member| member.peer_urls).collect();
-        (!own.is_empty()).then_some(RelayPeers { cluster_id: self.shared.storage.identity().cluster_id, peer_urls })
+        (!own.is_empty()).then_some(RelayPeers {
+            cluster_id: self.shared.storage.identity().cluster_id,
+            member_id: self.member_id().0,
+            peer_urls,
+        })
     }
 
     pub(super) fn relay_offer(&self) -> RelayOffer {
-        let Some(own) = self.shared.state.members().get(self.member_id()).cloned() else { return RelayOffer::default() };
+        let members = self.members();
+        let member_ids = members.iter().map(|member| member.id.0).collect();
+        let Some(own) = members.into_iter().find(|member| member.id == self.member_id()) else { return RelayOffer::default() };
         let lifecycle = &self.shared.lifecycle;
         let is_running = lifecycle.has_caught_up() && !lifecycle.is_stopping() && !lifecycle.is_removed();
         RelayOffer {
@@ -29,6 +35,7 @@ impl Handle {
             has_leader: self.leader().is_some() && !self.cannot_dial_leader(),
             policy: self.shared.client_tls.get().and_then(|tls| tls.policy()).map(Vec::from).unwrap_or_default(),
             name: own.name,
+            member_ids,
             client_urls: own.client_urls,
         }
     }

@@ -118,9 +118,9 @@ impl Startup<'_> {
         }
     }
 
-    /// Names the members of cluster `cluster_id` as those that may take this one's clients. A restored or forced member names
+    /// Names the members that may take this one's clients. A restored or forced member names
     /// none, because its former peers may have the same cluster id and another history.
-    pub fn publish_relay_peers(&self, cluster_id: u64) {
+    pub fn publish_relay_peers(&self, Identity { cluster_id, member_id }: Identity) {
         let is_guarded = self.repairs.record().is_guarded;
         let starts_anew = self.config.force_new_cluster || self.dirs.has(Marker::Recover) || self.dirs.has(Marker::Restored);
         if let Some(status) = self.cluster.hooks.status
@@ -128,7 +128,7 @@ impl Startup<'_> {
             && !is_guarded
             && !starts_anew
         {
-            status.set_relay_peers(RelayPeers { cluster_id, peer_urls: self.peer_urls() });
+            status.set_relay_peers(RelayPeers { cluster_id, member_id, peer_urls: self.peer_urls() });
         }
     }
 

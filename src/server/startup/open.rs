@@ -107,11 +107,12 @@ pub(crate) fn open(
         lease_config: lease_config(config),
     };
     let recorded = repairs.record().identity();
-    start.publish_relay_peers(recorded.cluster_id);
+    start.publish_relay_peers(recorded);
     let Started { stored, state: mut loaded, mut log, guard, needs_scrub } =
         start.run(&first).map_err(|fault| verdict::record(&dirs, fault))?;
-    if let Some(joined) = first.joined_as() {
-        start.publish_relay_peers(joined.cluster_id);
+    // A new or replaced member has learned its id only now.
+    if first.joined_as().is_some() || recorded.member_id != 0 {
+        start.publish_relay_peers(log.identity);
     }
     dirs.log_write_path(stored.log);
     log.wal.retain_released();
