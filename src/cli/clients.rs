@@ -17,6 +17,7 @@ use crate::transport::TransportContext;
 
 /// How long the requests in flight may take to finish at a member that has left service and makes no progress.
 const STUCK_GRACE: Duration = Duration::from_millis(300);
+const LEARNER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The bound client listeners.
 pub(super) struct ClientSockets {
@@ -87,12 +88,23 @@ impl ClientListeners {
 
 /// Follows the member out of service and back.
 async fn follow(member: Handle, mut is_serving: bool, connections: Arc<ConnectionServer>, relay: Option<Arc<Relay>>) {
-    loop {
+    let enter = |phase| {
         if let Some(relay) = &relay {
-            relay.enter(if is_serving { Phase::Serving } else { Phase::OutOfService });
+            relay.enter(phase);
         }
+    };
+    loop {
+        enter(Phase::OutOfService);
         if is_serving {
-            member.left_service().await;
+            let promoted = async {
+                // A learner answers its other clients, but would reject nearly every request of an API server.
+                while member.is_learner() {
+                    Timer::after(LEARNER_POLL_INTERVAL).await;
+                }
+                enter(Phase::Serving);
+                future::pending().await
+            };
+            future::or(member.left_service(), promoted).await;
         } else {
             future::or(member.returned_to_service(), disconnect_while_stuck(&member, &connections)).await;
         }
