@@ -170,7 +170,11 @@ impl State {
                 Absence::CannotDialLeader => prolong(lasted, facts.cannot_dial_leader),
             }
         });
-        let is_harmless = |absence: Absence| symptoms[absence as usize] < absence.patience().min(NORMAL_LAG + STEP);
+        let is_harmless = |absence: Absence| {
+            let is_brief = symptoms[absence as usize] < absence.patience().min(NORMAL_LAG + STEP);
+            let is_shared_by_peers = self.absence != Some(absence) && !facts.is_covered(absence);
+            is_brief || is_shared_by_peers
+        };
         let is_well = Absence::ALL.into_iter().all(is_harmless) && !facts.is_sync_overdue;
         State {
             absence: self.absence,
@@ -292,6 +296,7 @@ mod tests {
             (".dd..", ".DD.."),
             ("NN.FFSSSRRRCCCDD.", "................."),
             (".fFfFFFF", ".fffff.."),
+            (".sssFF", "...S.."),
             (".sssSSSS", "...SSS.."),
             (".sssooo..", "...Ssss.."),
             ("f.f.f.f.f.", "f.f.f.f.f."),
