@@ -29,7 +29,8 @@ const MIN_HANG_TIMEOUT: Duration = Duration::from_secs(10);
 /// This many early backups may be taken in a row, and then one per period. A destination that loses files must not get a stream of them.
 const EARLY_BURST: u32 = 5;
 const EARLY_PERIOD: Duration = Duration::from_secs(300);
-/// How long after startup the first backup waits for the member to catch up.
+/// How long after startup the first backup waits for a leader, and for the catch-up with one.
+const LEADER_WAIT: Duration = Duration::from_secs(3);
 const CATCH_UP_WAIT: Duration = Duration::from_secs(600);
 
 /// Starts scheduled backups if `config` enables them. If they have a log, returns the handle that flushes it.
@@ -102,7 +103,8 @@ impl Schedule {
     /// Waits while the member lacks the cluster's data, unless a command asks. The leader's snapshot would fail a backup.
     fn await_catch_up(&mut self, member: &Handle) {
         let started = Instant::now();
-        while !self.is_requested && member.is_catching_up() && started.elapsed() < CATCH_UP_WAIT {
+        let limit = || if member.leader().is_some() { CATCH_UP_WAIT } else { LEADER_WAIT };
+        while !self.is_requested && !member.has_caught_up() && started.elapsed() < limit() {
             thread::sleep(POLL_INTERVAL);
             self.is_requested = self.requests.accept();
         }

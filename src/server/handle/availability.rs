@@ -15,9 +15,14 @@ impl Handle {
         self.shared.availability.absence()
     }
 
+    /// Whether this member has applied the entries that were committed before its start.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.shared.lifecycle.has_caught_up()
+    }
+
     /// Whether this member is out of service, and may lack writes from before its start.
     pub(crate) fn is_catching_up(&self) -> bool {
-        !self.shared.lifecycle.has_caught_up() && self.absence().is_some()
+        !self.has_caught_up() && self.absence().is_some()
     }
 
     /// Whether this member is out of service, and its requests in flight would wait in vain.
