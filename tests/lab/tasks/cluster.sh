@@ -202,7 +202,6 @@ task_purge_member() {
 # The k3s of a board that leaves uses the other members, until the board returns.
 task_remove_add() {
     local redirect='sudo bramble cluster install /etc/bramble-cluster --remove pi3'
-    refused pi3 "$redirect" 'still in use'
     rehearsed laptop 'bramble cluster remove pi3 --ssh'
     fails pi3 'sudo bramble status' 'bramble.service is turned off'
     check_data

@@ -3,12 +3,18 @@
 use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
 use crate::board::cluster::pki::kubernetes::{K3S_SETTINGS, OWN_MEMBER};
+use crate::board::cluster::pki::roster::Board;
 use crate::board::machine::folder::{INSTALLED, ROSTER};
 use crate::escape::shell_word;
 use crate::terminal::{Plan, Result, failure, warn};
 
 /// Stops the service of a removed board for good. Its store stays in place.
 const DISABLE: &str = "systemctl disable --now bramble";
+
+/// A shell condition. The address of `board` may belong to another machine by now.
+fn is_this_board(board: &Board) -> String {
+    format!("grep -qx \"this {}\" {INSTALLED}/{ROSTER}", board.name)
+}
 
 /// The steps of a plan.
 pub struct Steps<'a> {
@@ -41,25 +47,20 @@ impl Steps<'_> {
                 println_lossy!(
                     "Next, with Bramble installed on each board, run these steps in order. With --ssh, this command runs them.\n"
                 );
+                for board in &self.rollout.disabled {
+                    println_lossy!("  ssh -t {} sudo {}", self.options.ssh.login(&board.addresses[0]), self.redirect_command());
+                }
                 self.print(&self.rollout.installs);
             }
             return Ok(());
         }
         warn(&self.rollout.gaps);
+        self.redirect_servers();
         self.install()?;
         for board in &self.rollout.disabled {
             println_lossy!("\nDisabling bramble.service on {}.", board.name);
-            // The address may belong to another machine by now.
-            let is_this_board = format!("grep -qx \"this {}\" {INSTALLED}/{ROSTER}", board.name);
-            let redirect = self.redirect_command();
-            // A server that has all endpoints needs no change, and its release may lack the command.
-            let uses_own_member = format!("grep -qs {OWN_MEMBER}.$ {INSTALLED}/{K3S_SETTINGS} || exit 0");
-            let run = |condition: &str, command: &str| self.options.ssh.run_as_root_if(&board.addresses[0], condition, command);
-            if let Err(why) = run(&is_this_board, DISABLE).and_then(|()| run(&uses_own_member, &redirect)) {
-                println_escaped!(
-                    "Skipping {}: {why}. If it still runs, run `sudo {DISABLE}` there, and `sudo {redirect}` for its k3s.",
-                    board.name
-                );
+            if let Err(why) = self.options.ssh.run_as_root_if(&board.addresses[0], &is_this_board(board), DISABLE) {
+                println_escaped!("Skipping {}: {why}. If it still runs, run `sudo {DISABLE}` there.", board.name);
             }
         }
         if self.rollout.must_reach_all && !self.rollout.gaps.is_empty() {
@@ -67,6 +68,18 @@ impl Steps<'_> {
         }
         println_lossy!("\nThe folders are installed.");
         Ok(())
+    }
+
+    /// Points the k3s of each removed board at the remaining members, before its own member stops.
+    fn redirect_servers(&self) {
+        let redirect = self.redirect_command();
+        for board in &self.rollout.disabled {
+            // A server that has all endpoints needs no change, and its release may lack the command.
+            let condition = format!("{} && grep -qs {OWN_MEMBER}.$ {INSTALLED}/{K3S_SETTINGS} || exit 0", is_this_board(board));
+            if let Err(why) = self.options.ssh.run_as_root_if(&board.addresses[0], &condition, &redirect) {
+                println_escaped!("Warning: {why}. If {} stays a k3s server, run `sudo {redirect}` there.", board.name);
+            }
+        }
     }
 
     /// The command that points the k3s of a removed board at the remaining members.
@@ -121,9 +134,7 @@ impl Steps<'_> {
             println_escaped!("  scp -r {source} {target} && ssh -t {login} sudo bramble cluster install {name}{flags}");
         }
         for board in &self.rollout.disabled {
-            for command in [DISABLE, &self.redirect_command()] {
-                println_lossy!("  ssh -t {} sudo {command}", ssh.login(&board.addresses[0]));
-            }
+            println_lossy!("  ssh -t {} sudo {DISABLE}", ssh.login(&board.addresses[0]));
         }
     }
 }

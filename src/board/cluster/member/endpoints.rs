@@ -8,7 +8,6 @@ use super::install_plan::Folder;
 use crate::board::cluster::pki::kubernetes::{self, Endpoints, K3S_SETTINGS};
 use crate::board::k3s::model;
 use crate::board::machine::folder::{self, INSTALLED};
-use crate::board::machine::service::Service;
 use crate::board::operation::Operation;
 use crate::board::remote::membership::Others;
 use crate::board::remote::probe;
@@ -38,11 +37,12 @@ fn has_only_old_peers(status: &Value, own_name: &str) -> bool {
 pub fn use_other_members(installed: &Folder, removed: &[String], operation: &Operation) -> Result<()> {
     let boards = &installed.record.roster.boards;
     let remaining: Vec<_> = boards.iter().filter(|board| !removed.contains(&board.name)).cloned().collect();
-    if Service::inspect_directories()?.is_running() || remaining.is_empty() {
-        let remedy = format!("First run `bramble cluster remove {} --ssh`", installed.board.name);
-        return Err(failure("this board's member is still in use").unchanged().remedy(remedy));
+    if remaining.is_empty() {
+        return Err(failure("no board would remain").unchanged());
     }
-    if !operation.agree(&Plan::new("Plan: give any k3s server on this board the endpoints of the other members."))? {
+    let mut plan = Plan::new("Plan: give any k3s server on this board the endpoints of the other members. No member is removed.");
+    plan.say(format!("With kubeadm, copy them from {INSTALLED}/kubeadm.yaml to the API server's --etcd-servers."));
+    if !operation.agree(&plan)? {
         return Ok(());
     }
     kubernetes::write(Path::new(INSTALLED), INSTALLED, Endpoints::Remote, &remaining)?;

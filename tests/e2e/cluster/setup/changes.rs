@@ -89,7 +89,7 @@ fn remove_can_be_repeated_and_keeps_one_board() {
         let redirect = "192.0.2.1 install /etc/bramble-cluster --remove pi1";
         assert_eq!(
             steps(&output),
-            ["192.0.2.2 install pi2 --remove pi1", "192.0.2.3 install pi3 --remove pi1", disable, redirect]
+            [redirect, "192.0.2.2 install pi2 --remove pi1", "192.0.2.3 install pi3 --remove pi1", disable]
         );
         assert!(output.contains("tolerate no failure") && output.contains("bramble cluster revoke pi1"), "{output}");
         assert!(roster(dir).ends_with("\npi2=192.0.2.2 founder\npi3=192.0.2.3\n"));
@@ -98,7 +98,7 @@ fn remove_can_be_repeated_and_keeps_one_board() {
     cluster(dir, "replace", &["pi3", "pi4=192.0.2.1"]).success();
     assert!(!cluster(dir, "remove", &["pi1"]).success().contains("disable"));
     // pi4 may never have removed pi3.
-    assert_eq!(steps(&cluster(dir, "remove", &["pi4"]).success())[0], "192.0.2.2 install pi2 --remove pi3 --remove pi4");
+    assert_eq!(steps(&cluster(dir, "remove", &["pi4"]).success())[1], "192.0.2.2 install pi2 --remove pi3 --remove pi4");
 }
 
 #[test]
