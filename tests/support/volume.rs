@@ -117,6 +117,12 @@ impl Volume {
         (stat[0], stat[2] * 512)
     }
 
+    /// Whether a read is waiting for the device.
+    pub fn has_pending_read(&self) -> bool {
+        let counts = std::fs::read_to_string(format!("/sys/dev/block/{}/inflight", self.device())).unwrap();
+        counts.split_whitespace().next() != Some("0")
+    }
+
     /// See the kernel's Documentation/block/stat.rst. The unit of size is always a 512-byte sector.
     fn stat(&self) -> Vec<u64> {
         let stat = std::fs::read_to_string(format!("/sys/dev/block/{}/stat", self.device())).unwrap();

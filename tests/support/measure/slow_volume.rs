@@ -4,10 +4,11 @@
 //! Both servers therefore wait at the same point, however they sync. As on an SD card, no other I/O
 //! reaches the device during a flush. Reads from the page cache are unaffected.
 //!
-//! The device also counts the flash pages that are written between two flushes.
+//! The device also counts the flash pages that are written between two flushes, and it can stall altogether.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -37,8 +38,9 @@ pub struct SlowVolume {
     /// The file system.
     pub volume: Volume,
     flush_state: FlushState,
+    held: HeldReplies,
     _session: BackgroundSession,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl SlowVolume {
@@ -54,13 +56,18 @@ impl SlowVolume {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("slow-device".to_owned()), MountOption::NoAtime];
         let flush_state = FlushState::default();
-        let device =
-            Device { content: Mutex::new(vec![0; BYTES]), unflushed_pages: Mutex::default(), flush_state: flush_state.clone() };
+        let held = HeldReplies::default();
+        let device = Device {
+            content: Mutex::new(vec![0; BYTES]),
+            unflushed_pages: Mutex::default(),
+            flush_state: flush_state.clone(),
+            held: held.clone(),
+        };
         match fuser::spawn_mount(device, dir.path(), &config) {
             Ok(session) => {
                 let own = tempfile::Builder::new().prefix("bramble-volume-").tempdir().unwrap();
                 let volume = Volume::mount_image(&dir.path().join(NAME), options, own)?;
-                Some(SlowVolume { volume, flush_state, _session: session, _dir: dir })
+                Some(SlowVolume { volume, flush_state, held, _session: session, dir })
             }
             Err(why) => {
                 crate::support::skipped(&format!("cannot mount FUSE for a slow device: {why}"));
@@ -74,6 +81,15 @@ impl SlowVolume {
         self.flush_state.nanos.store(time.as_nanos() as u64, Ordering::SeqCst);
     }
 
+    /// Makes all reads, writes and flushes of the device wait until the result is dropped.
+    pub fn stall(&self) -> Stall {
+        // The loop device reads through the image's page cache.
+        let image = File::open(self.dir.path().join(NAME)).unwrap();
+        rustix::fs::fadvise(image, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        self.held.0.lock().unwrap().get_or_insert_default();
+        Stall(self.held.clone())
+    }
+
     /// The number of flushes so far.
     pub fn flushes(&self) -> u64 {
         self.flush_state.flushes.load(Ordering::SeqCst)
@@ -82,6 +98,35 @@ impl SlowVolume {
     /// The number of distinct flash pages that were written between two flushes, summed over all flushes.
     pub fn flushed_pages(&self) -> u64 {
         self.flush_state.pages.load(Ordering::SeqCst)
+    }
+}
+
+/// A stall in progress. Declare it after the server, which cannot exit while it waits for the device.
+#[must_use]
+pub struct Stall(HeldReplies);
+
+impl Drop for Stall {
+    fn drop(&mut self) {
+        let replies = self.0.0.lock().unwrap().take();
+        for reply in replies.unwrap_or_default() {
+            reply();
+        }
+    }
+}
+
+type Reply = Box<dyn FnOnce() + Send>;
+
+/// The replies that wait for the end of a stall, or `None` without one. The FUSE thread itself must not wait, because mounting
+/// any other loop device reads this image's attributes.
+#[derive(Clone, Default)]
+struct HeldReplies(Arc<Mutex<Option<Vec<Reply>>>>);
+
+impl HeldReplies {
+    fn send(&self, reply: impl FnOnce() + Send + 'static) {
+        match &mut *self.0.lock().unwrap() {
+            Some(held) => held.push(Box::new(reply)),
+            None => reply(),
+        }
     }
 }
 
@@ -96,6 +141,7 @@ struct Device {
     content: Mutex<Vec<u8>>,
     unflushed_pages: Mutex<BTreeSet<u64>>,
     flush_state: FlushState,
+    held: HeldReplies,
 }
 
 impl Device {
@@ -190,7 +236,8 @@ impl Filesystem for Device {
     ) {
         let content = self.content();
         let from = (offset as usize).min(content.len());
-        reply.data(&content[from..(from + size as usize).min(content.len())]);
+        let data = content[from..(from + size as usize).min(content.len())].to_vec();
+        self.held.send(move || reply.data(&data));
     }
 
     fn write(
@@ -209,7 +256,8 @@ impl Filesystem for Device {
             Some(range) => {
                 range.copy_from_slice(data);
                 self.unflushed_pages().extend(offset / FLASH_PAGE_BYTES..(offset + data.len() as u64).div_ceil(FLASH_PAGE_BYTES));
-                reply.written(data.len() as u32);
+                let length = data.len() as u32;
+                self.held.send(move || reply.written(length));
             }
             None => reply.error(Errno::ENOSPC),
         }
@@ -219,13 +267,12 @@ impl Filesystem for Device {
         self.flush_state.flushes.fetch_add(1, Ordering::SeqCst);
         self.flush_state.pages.fetch_add(std::mem::take(&mut *self.unflushed_pages()).len() as u64, Ordering::SeqCst);
         std::thread::sleep(Duration::from_nanos(self.flush_state.nanos.load(Ordering::SeqCst)));
-        reply.ok();
+        self.held.send(move || reply.ok());
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
     use std::os::unix::fs::FileExt;
     use std::time::Instant;
 
