@@ -174,19 +174,31 @@ impl Client {
 
     /// Connects with a per-stream flow-control window of `window` bytes.
     pub fn connect_with_window(target: &Target, window: u32) -> io::Result<Client> {
-        block_on("the connection", async {
-            let socket = TcpStream::connect(target.addr).await?;
-            socket.set_nodelay(true)?;
-            let (send, scheme) = match &target.tls {
-                None => (handshake(socket, window).await?, "http"),
-                Some(config) => {
-                    let name = ServerName::try_from("127.0.0.1").unwrap();
-                    let session = TlsConnector::from(config.clone()).connect(name, socket).await?;
-                    (handshake(session, window).await?, "https")
-                }
-            };
-            Ok(Client { send, authority: target.addr.to_string(), scheme, timeout: None, token: None })
-        })
+        block_on("the connection", Client::dial(target, window))
+    }
+
+    /// Connects within `timeout`, which then also applies to each call. A paused server never completes a TLS handshake.
+    pub fn connect_with_timeout(target: &Target, window: Option<u32>, timeout: Duration) -> io::Result<Client> {
+        let expiry = async {
+            smol::Timer::after(timeout).await;
+            Err(io::ErrorKind::TimedOut.into())
+        };
+        let client = smol::block_on(smol::future::or(Client::dial(target, window.unwrap_or(WINDOW)), expiry))?;
+        Ok(client.with_timeout(timeout))
+    }
+
+    async fn dial(target: &Target, window: u32) -> io::Result<Client> {
+        let socket = TcpStream::connect(target.addr).await?;
+        socket.set_nodelay(true)?;
+        let (send, scheme) = match &target.tls {
+            None => (handshake(socket, window).await?, "http"),
+            Some(config) => {
+                let name = ServerName::try_from("127.0.0.1").unwrap();
+                let session = TlsConnector::from(config.clone()).connect(name, socket).await?;
+                (handshake(session, window).await?, "https")
+            }
+        };
+        Ok(Client { send, authority: target.addr.to_string(), scheme, timeout: None, token: None })
     }
 
     /// Returns a client on the same connection that cancels calls after `timeout`.

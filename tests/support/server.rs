@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{ErrorKind, Read};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -36,6 +36,9 @@ pub enum Security {
 pub struct Builder {
     binary: PathBuf,
     security: Security,
+    certs: Option<Certs>,
+    peer_scheme: &'static str,
+    host: Ipv4Addr,
     ports: Option<Ports>,
     data_dir: Option<PathBuf>,
     flags: Vec<String>,
@@ -95,6 +98,30 @@ impl Builder {
     /// Sets the security of the client port. The default is plain HTTP.
     pub fn security(mut self, security: Security) -> Builder {
         self.security = security;
+        self
+    }
+
+    /// Uses another server's certificates instead of new ones.
+    pub fn certs(mut self, certs: Certs) -> Builder {
+        self.certs = Some(certs);
+        self
+    }
+
+    /// Uses mutual TLS on the peer port, with the certificates of the client port.
+    #[allow(dead_code, reason = "used only by the benchmarks")]
+    pub fn peer_tls(mut self) -> Builder {
+        self.peer_scheme = "https";
+        self
+    }
+
+    /// The URL at which peers reach the server through `port`.
+    pub fn peer_url(&self, port: u16) -> String {
+        format!("{}://127.0.0.1:{port}", self.peer_scheme)
+    }
+
+    /// Listens for clients at `host` as well as at 127.0.0.1, and advertises `host`.
+    pub fn host(mut self, host: Ipv4Addr) -> Builder {
+        self.host = host;
         self
     }
 
@@ -158,8 +185,10 @@ impl Builder {
     pub fn prepare(self) -> Server {
         let dir = tempfile::Builder::new().prefix("bramble-test-").tempdir().unwrap();
         let ports = self.ports.unwrap_or_else(Ports::free);
+        let peer_url = self.peer_url(ports.peer);
         let data_dir = self.data_dir.unwrap_or_else(|| dir.path().join("data"));
-        let certs = (self.security != Security::Plain).then(|| Certs::create(&dir.path().join("certs")));
+        let certs =
+            (self.security != Security::Plain).then(|| self.certs.unwrap_or_else(|| Certs::create(&dir.path().join("certs"))));
         let mut binary = self.binary;
         if self.kubeadm {
             let name = dir.path().join("etcd");
@@ -169,6 +198,7 @@ impl Builder {
         let mut server = Server {
             binary,
             security: self.security,
+            host: self.host,
             ports,
             flags: Vec::new(),
             env: self.env,
@@ -184,7 +214,7 @@ impl Builder {
                 server.kine_flags(synchronous)
             }
             None if self.kubeadm => server.kubeadm_flags(),
-            None => server.base_flags(),
+            None => server.base_flags(&peer_url),
         };
         server.flags.extend(self.flags);
         server
@@ -196,6 +226,8 @@ impl Builder {
 pub struct Server {
     binary: PathBuf,
     security: Security,
+    /// The host of the advertised client URL.
+    host: Ipv4Addr,
     ports: Ports,
     flags: Vec<String>,
     env: Vec<(String, OsString)>,
@@ -217,6 +249,9 @@ impl Server {
         Builder {
             binary: under_test(),
             security: Security::Plain,
+            certs: None,
+            peer_scheme: "http",
+            host: Ipv4Addr::LOCALHOST,
             ports: None,
             data_dir: None,
             flags: Vec::new(),
@@ -226,13 +261,14 @@ impl Server {
         }
     }
 
-    fn base_flags(&self) -> Vec<String> {
-        let peer = format!("http://127.0.0.1:{}", self.ports.peer);
+    fn base_flags(&self, peer: &str) -> Vec<String> {
+        let mut client_urls = vec![self.url(), self.advertised_url()];
+        client_urls.dedup();
         let mut flags = vec![
             "--name=m1".to_owned(),
             format!("--data-dir={}", self.data_dir.display()),
-            format!("--listen-client-urls={}", self.url()),
-            format!("--advertise-client-urls={}", self.url()),
+            format!("--listen-client-urls={}", client_urls.join(",")),
+            format!("--advertise-client-urls={}", self.advertised_url()),
             format!("--listen-peer-urls={peer}"),
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster=m1={peer}"),
@@ -245,6 +281,12 @@ impl Server {
             if self.security == Security::Mutual {
                 flags.push(format!("--trusted-ca-file={}", certs.ca().display()));
                 flags.push("--client-cert-auth=true".to_owned());
+            }
+            if peer.starts_with("https:") {
+                flags.push(format!("--peer-cert-file={}", cert.display()));
+                flags.push(format!("--peer-key-file={}", key.display()));
+                flags.push(format!("--peer-trusted-ca-file={}", certs.ca().display()));
+                flags.push("--peer-client-cert-auth=true".to_owned());
             }
         }
         flags
@@ -441,10 +483,19 @@ impl Server {
         SocketAddr::from(([127, 0, 0, 1], self.ports.client))
     }
 
-    /// The client URL.
+    /// The client URL at 127.0.0.1.
     pub fn url(&self) -> String {
+        self.url_at(Ipv4Addr::LOCALHOST)
+    }
+
+    /// `--advertise-client-urls`
+    pub fn advertised_url(&self) -> String {
+        self.url_at(self.host)
+    }
+
+    fn url_at(&self, host: Ipv4Addr) -> String {
         let scheme = if self.security == Security::Plain { "http" } else { "https" };
-        format!("{scheme}://127.0.0.1:{}", self.ports.client)
+        format!("{scheme}://{host}:{}", self.ports.client)
     }
 
     /// The certificates, if the server uses TLS.
@@ -462,8 +513,13 @@ impl Server {
         self.security
     }
 
-    /// The address and TLS configuration for a gRPC client.
+    /// The advertised address, and the TLS configuration for a gRPC client.
     pub fn target(&self) -> Target {
+        Target { addr: (self.host, self.ports.client).into(), ..self.local_target() }
+    }
+
+    /// Like [`Server::target`], at 127.0.0.1, where a member may relay the connection to another.
+    pub fn local_target(&self) -> Target {
         Target { addr: self.addr(), tls: self.tls(&["h2"]) }
     }
 

@@ -1,6 +1,6 @@
 //! Runs clients and watchers against all members while faults are injected, and records every
 //! response for [`crate::durability::linearizability`]. A client that gets no response moves on to
-//! another member.
+//! another member, unless the cluster gives each client one endpoint.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -89,18 +89,18 @@ pub fn under_load(
     let directory = cluster.directory.clone();
     let last_revision = thread::scope(|scope| {
         let _stop_on_panic = StopOnPanic(stage, &goal);
-        for watcher in watchers.iter_mut().chain([&mut recorder]) {
+        for (number, watcher) in watchers.iter_mut().chain([&mut recorder]).enumerate() {
             let random = random.fork();
             let directory = &directory;
             let goal = &goal;
-            scope.spawn(move || run_watcher(watcher, random, directory, goal));
+            scope.spawn(move || run_watcher(number, watcher, random, directory, goal));
         }
-        for player in &mut players {
+        for (number, player) in players.iter_mut().enumerate() {
             let random = random.fork();
             let directory = &directory;
             let load = &load;
             let goal = &goal;
-            scope.spawn(move || run_client(player, random, directory, load, goal));
+            scope.spawn(move || run_client(number, player, random, directory, load, goal));
         }
         inject_faults(cluster, &load, &mut random);
         load.is_over.store(true, Ordering::Relaxed);
@@ -134,9 +134,16 @@ fn propose<R: Unary>(cluster: &Cluster, member: Id, request: &R, already_applied
     });
 }
 
-fn run_client(player: &mut LoadClient, mut random: Random, directory: &Directory, load: &Load, goal: &TargetRevision) {
+fn run_client(
+    number: usize,
+    player: &mut LoadClient,
+    mut random: Random,
+    directory: &Directory,
+    load: &Load,
+    goal: &TargetRevision,
+) {
     while !load.is_over.load(Ordering::Relaxed) && !goal.is_aborted() {
-        let visit = directory.connect_with_permit(&mut random);
+        let visit = directory.connect_with_permit(number, &mut random);
         match &visit {
             Some((MemberConnection { client, epoch, source }, _)) => player.run(client, *epoch, *source),
             None => thread::sleep(RETRY_DELAY),
@@ -144,9 +151,9 @@ fn run_client(player: &mut LoadClient, mut random: Random, directory: &Directory
     }
 }
 
-fn run_watcher(watcher: &mut Watcher, mut random: Random, directory: &Directory, goal: &TargetRevision) {
+fn run_watcher(number: usize, watcher: &mut Watcher, mut random: Random, directory: &Directory, goal: &TargetRevision) {
     while !goal.is_aborted() {
-        match directory.connect(&mut random, watcher.window()) {
+        match directory.connect_as(number, &mut random, watcher.window()) {
             Some(MemberConnection { client, source, .. }) if watcher.watch(&client, source, goal) => return,
             _ => thread::sleep(RETRY_DELAY),
         }

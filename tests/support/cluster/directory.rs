@@ -3,10 +3,13 @@
 
 use std::sync::Mutex;
 
+use bramble::pb::etcdserverpb::MemberListRequest;
+
 use crate::support::Client;
 use crate::support::random::Random;
 use crate::support::server::Target;
 
+use super::members::{REQUEST_TIMEOUT, name};
 use super::net::Id;
 
 /// A running member. It may be unresponsive or stale.
@@ -31,6 +34,19 @@ struct Entries {
     /// The number of clients with a request in progress. While `is_closed`, no more are admitted.
     permits: usize,
     is_closed: bool,
+    /// The number of members, if each client has only one endpoint.
+    boards: Option<usize>,
+    /// The relayed connections that were made with a permit, oldest first.
+    relays: Vec<Route>,
+}
+
+/// The way of a connection. It is relayed if the two members differ.
+#[derive(Clone, Copy, Debug)]
+pub struct Route {
+    /// The member that the client has dialled.
+    pub endpoint: Id,
+    /// The member that responds.
+    pub responder: Id,
 }
 
 /// The member list that all clients share.
@@ -43,7 +59,7 @@ pub struct MemberConnection {
     pub client: Client,
     /// The load's epoch. All requests of earlier epochs are decided.
     pub epoch: usize,
-    /// The member's process.
+    /// The process that responds.
     pub source: usize,
 }
 
@@ -57,6 +73,16 @@ impl Drop for Permit<'_> {
 }
 
 impl Directory {
+    /// Creates a directory in which client `n` has only the endpoint of member `n % boards`, which may relay.
+    pub fn of_boards(boards: usize) -> Directory {
+        Directory(Mutex::new(Entries { boards: Some(boards), ..Entries::default() }))
+    }
+
+    /// The relayed connections that [`Directory::connect_with_permit`] has made, oldest first.
+    pub fn relays(&self) -> Vec<Route> {
+        self.0.lock().unwrap().relays.clone()
+    }
+
     /// Adds a newly started process.
     pub fn add(&self, member: Id, target: Target) {
         let mut entries = self.0.lock().unwrap();
@@ -89,9 +115,9 @@ impl Directory {
         entries.epoch += 1;
     }
 
-    /// Connects to a random member and takes a permit. `None` if the connection fails or the
+    /// Connects a client to a member and takes a permit. `None` if the connection fails or the
     /// directory is closed.
-    pub fn connect_with_permit(&self, random: &mut Random) -> Option<(MemberConnection, Permit<'_>)> {
+    pub fn connect_with_permit(&self, number: usize, random: &mut Random) -> Option<(MemberConnection, Permit<'_>)> {
         let permit = {
             let mut entries = self.0.lock().unwrap();
             if entries.is_closed {
@@ -100,28 +126,55 @@ impl Directory {
             entries.permits += 1;
             Permit(self)
         };
-        Some((self.connect(random, None)?, permit))
+        let (connection, route) = self.dial(number, random, None)?;
+        if route.responder != route.endpoint {
+            self.0.lock().unwrap().relays.push(route);
+        }
+        Some((connection, permit))
     }
 
-    /// Connects to a random member, optionally with a receive window of `window` bytes. `None` if
-    /// the connection fails.
+    /// Like [`Directory::connect_as`], for client 0.
     pub fn connect(&self, random: &mut Random, window: Option<u32>) -> Option<MemberConnection> {
-        let (Entry { target, source, .. }, epoch, removals) = {
-            let entries = self.0.lock().unwrap();
-            let count = entries.running.len() as u64;
-            let entry = (count > 0).then(|| entries.running[random.below(count) as usize].clone())?;
-            (entry, entries.epoch, entries.removals)
-        };
-        let client = match window {
-            Some(window) => Client::connect_with_window(&target, window),
-            None => Client::connect(&target),
-        };
-        // After a removal, the connection may have reached a restarted process on the same port.
-        let is_known = self.0.lock().unwrap().removals == removals;
-        Some(MemberConnection {
-            client: client.ok().filter(|_| is_known)?.with_timeout(super::members::REQUEST_TIMEOUT),
-            epoch,
-            source,
-        })
+        self.connect_as(0, random, window)
     }
+
+    /// Connects client `number` to its board's member or else to a random one, optionally with a receive window of `window`
+    /// bytes. `None` if the connection fails.
+    pub fn connect_as(&self, number: usize, random: &mut Random, window: Option<u32>) -> Option<MemberConnection> {
+        self.dial(number, random, window).map(|(connection, _)| connection)
+    }
+
+    fn dial(&self, number: usize, random: &mut Random, window: Option<u32>) -> Option<(MemberConnection, Route)> {
+        let entries = self.0.lock().unwrap();
+        let Entries { epoch, removals, boards, .. } = *entries;
+        let dialled = entries.choose(number, random)?.clone();
+        drop(entries);
+        let client = Client::connect_with_timeout(&dialled.target, window, REQUEST_TIMEOUT).ok()?;
+        let responder = if boards.is_some() { responder_name(&client)? } else { name(dialled.member) };
+        let entries = self.0.lock().unwrap();
+        // After a removal, the connection may have reached a restarted process on the same port.
+        if entries.removals != removals {
+            return None;
+        }
+        let responder = entries.running.iter().find(|entry| name(entry.member) == responder)?;
+        let route = Route { endpoint: dialled.member, responder: responder.member };
+        Some((MemberConnection { client, epoch, source: responder.source }, route))
+    }
+}
+
+impl Entries {
+    fn choose(&self, number: usize, random: &mut Random) -> Option<&Entry> {
+        match self.boards {
+            Some(boards) => self.running.iter().find(|entry| entry.member == number % boards),
+            None if self.running.is_empty() => None,
+            None => self.running.get(random.below(self.running.len() as u64) as usize),
+        }
+    }
+}
+
+/// The name of the member that responds on a connection, if any does.
+pub fn responder_name(client: &Client) -> Option<String> {
+    let list = client.try_call(&MemberListRequest { linearizable: false }).ok()?;
+    let id = list.header?.member_id;
+    list.members.into_iter().find(|member| member.id == id).map(|member| member.name)
 }

@@ -1,5 +1,6 @@
 //! A cluster of server processes, with faults injected into their network, disks and clocks.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,11 +15,11 @@ use super::directory::Directory;
 use super::net::{Id, LinkConditions, MAX_MEMBERS, Proxy};
 use crate::support::random::Random;
 use crate::support::requests::{Unary, everything};
-use crate::support::server::{Ports, free_port};
+use crate::support::server::{Builder, Ports, free_port};
 use crate::support::volume::{Frozen, Volume};
 use crate::support::wait::{DEADLINE, until, until_within};
 use crate::support::wall_clock::WallClock;
-use crate::support::{Client, Code, Server, Status, under_test};
+use crate::support::{Client, Code, Security, Server, Status, under_test};
 
 /// Timeouts that are short enough for fast tests and long enough for a shared two-core machine.
 const TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
@@ -119,6 +120,22 @@ impl Cluster {
         cluster.bootstrap()
     }
 
+    /// Starts members that can relay, as those on separate boards do. They have mutual TLS with one CA, advertise the addresses
+    /// from 127.0.0.11 on, and have no timing flags. Each client of the [`Directory`] has one member's local endpoint.
+    pub fn of_boards(addresses: &[Address], configure: impl Fn(Id, Builder) -> Builder) -> Cluster {
+        let proxy = Arc::new(Proxy::new(Random::from_seed(addresses.len() as u64)));
+        let mut cluster = Cluster::prepared(proxy, 0, &[], under_test(), Vec::new());
+        cluster.directory = Arc::new(Directory::of_boards(addresses.len()));
+        for (member, address) in addresses.iter().enumerate() {
+            let mut builder = Server::builder().security(Security::Mutual).host(Ipv4Addr::new(127, 0, 0, 11 + member as u8));
+            if let Some(certs) = cluster.members.first().and_then(|slot| slot.server.certs()) {
+                builder = builder.certs(certs.clone());
+            }
+            cluster.prepare_with(*address, configure(member, builder));
+        }
+        cluster.bootstrap()
+    }
+
     fn on(proxy: Arc<Proxy>, first: Id, addresses: &[Address], binary: PathBuf, flags: &[&str]) -> Cluster {
         let flags = TIMING.iter().chain(flags).map(|flag| (*flag).to_owned()).collect();
         Cluster::prepared(proxy, first, addresses, binary, flags).bootstrap()
@@ -146,14 +163,15 @@ impl Cluster {
 
     /// Adds a slot for a server that is not started and not yet a member.
     pub fn prepare(&mut self, address: Address) -> Id {
+        self.prepare_with(address, Server::builder().binary(self.binary.clone()))
+    }
+
+    fn prepare_with(&mut self, address: Address, builder: Builder) -> Id {
         let id = self.members.len();
         let Address { ports, proxy_port, disk, fake_clock: has_fake_clock } = address;
-        let peer_url = format!("http://127.0.0.1:{proxy_port}");
-        let mut builder = Server::builder()
-            .binary(self.binary.clone())
-            .ports(ports)
-            .flag(format!("--name={}", name(id)))
-            .flag(format!("--initial-advertise-peer-urls={peer_url}"));
+        let peer_url = builder.peer_url(proxy_port);
+        let mut builder =
+            builder.ports(ports).flag(format!("--name={}", name(id))).flag(format!("--initial-advertise-peer-urls={peer_url}"));
         for flag in &self.flags {
             builder = builder.flag(flag);
         }
@@ -226,8 +244,8 @@ impl Cluster {
     /// Sends one request to a member on a new connection, with a timeout.
     pub fn try_call<R: Unary>(&self, member: Id, request: &R) -> Result<R::Response, Status> {
         let unreachable = |error| Status::new(Code::Unavailable, format!("no connection: {error}"));
-        let client = Client::connect(&self.members[member].server.target()).map_err(unreachable)?;
-        client.with_timeout(REQUEST_TIMEOUT).try_call(request)
+        let client = Client::connect_with_timeout(&self.server(member).target(), None, REQUEST_TIMEOUT).map_err(unreachable)?;
+        client.try_call(request)
     }
 
     /// Retries a request to a member until it succeeds.
@@ -252,7 +270,7 @@ impl Cluster {
             slot.server.pid()
         });
         (slot.is_running, slot.is_paused) = (true, false);
-        self.directory.add(member, slot.server.target());
+        self.directory.add(member, slot.server.local_target());
     }
 
     /// Waits until every running member serves a linearizable read.
@@ -539,22 +557,27 @@ impl Cluster {
         }
         panic!("the members did not converge: {hashes:#?}");
     }
+
+    /// Saves the members' complete logs in a directory that has the name of the current thread.
+    pub fn save_logs(&self) {
+        let test = std::thread::current().name().unwrap_or("main").replace("::", "-");
+        let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(test);
+        let keep = |(id, slot): (Id, &Slot)| {
+            std::fs::create_dir_all(&dir)?;
+            std::fs::write(dir.join(format!("{}-{}.log", name(id), slot.server.ports().client)), slot.server.log())
+        };
+        match self.members.iter().enumerate().try_for_each(keep) {
+            Ok(()) => eprintln!("all logs are in {}", dir.display()),
+            Err(error) => eprintln!("cannot save the logs: {error}"),
+        }
+    }
 }
 
-/// Saves the complete logs if the test is failing.
+/// Saves the logs if the test is failing.
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let test = std::thread::current().name().unwrap_or("main").replace("::", "-");
-            let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(test);
-            let keep = |(id, slot): (Id, &Slot)| {
-                std::fs::create_dir_all(&dir)?;
-                std::fs::write(dir.join(format!("{}-{}.log", name(id), slot.server.ports().client)), slot.server.log())
-            };
-            match self.members.iter().enumerate().try_for_each(keep) {
-                Ok(()) => eprintln!("all logs are in {}", dir.display()),
-                Err(error) => eprintln!("cannot save the logs: {error}"),
-            }
+            self.save_logs();
         }
     }
 }

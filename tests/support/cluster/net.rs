@@ -33,6 +33,8 @@ pub struct LinkConditions {
     /// Nothing arrives. Data is delivered when the link is restored, unless the connection was
     /// closed first.
     pub is_cut: bool,
+    /// New connections in this direction are closed at once. Those that the other member opens work in both directions.
+    pub rejects_dials: bool,
     /// One-way latency.
     pub delay: Duration,
     /// The upper bound of a further, uniformly random delay of each chunk.
@@ -48,8 +50,14 @@ impl LinkConditions {
     /// A link that delivers nothing.
     pub const CUT: LinkConditions = LinkConditions { is_cut: true, ..LinkConditions::HEALTHY };
     /// A link without faults.
-    pub const HEALTHY: LinkConditions =
-        LinkConditions { is_cut: false, delay: Duration::ZERO, jitter: Duration::ZERO, lost_percent: 0, bytes_per_sec: None };
+    pub const HEALTHY: LinkConditions = LinkConditions {
+        is_cut: false,
+        rejects_dials: false,
+        delay: Duration::ZERO,
+        jitter: Duration::ZERO,
+        lost_percent: 0,
+        bytes_per_sec: None,
+    };
 }
 
 /// TCP's minimum retransmission timeout.
@@ -175,6 +183,9 @@ impl Shared {
         let Some((to, peer_port)) = self.routes.lock().unwrap()[&port].iter().find(is_same_cluster).copied() else {
             return Ok(());
         };
+        if self.conditions((caller, to)).rejects_dials {
+            return Ok(());
+        }
         let resets = self.links.lock().unwrap().resets;
         let relay = async {
             // The TCP handshake needs both directions.
