@@ -42,13 +42,16 @@ pub use server::{Security, Server};
 pub use skip::skipped;
 
 /// The path of a binary in `tests/oracle/bin`. If it is missing, the test fails with the command
-/// that builds it; it is not skipped.
+/// that builds it; it is not skipped. `KUBE_BIN` names another directory for Kubernetes' programs.
 pub fn oracle(name: &str) -> PathBuf {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin").join(name);
     let part = match name {
         "etcd" | "etcdctl" | "etcdutl" => "etcd",
         "etcdctl34" | "benchmark" | "etcd34" | "etcd35" | "etcd36" | "kine" | "kube-client" => name,
         _ => "kube",
+    };
+    let path = match measure::env_var("KUBE_BIN") {
+        Some(dir) if part == "kube" => std::path::absolute(dir).unwrap().join(name),
+        _ => PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin").join(name),
     };
     assert!(path.is_file(), "{} is missing; build it with: tests/oracle/build.sh {part}", path.display());
     path

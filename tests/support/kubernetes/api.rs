@@ -1,6 +1,7 @@
 //! A REST client of the apiserver, for requests that are too frequent to start kubectl for each.
 
 use std::io::{Read, Write};
+use std::net::TcpStream;
 
 use serde_json::Value;
 
@@ -12,6 +13,11 @@ use crate::support::server::Target;
 pub struct Api(pub(super) Target);
 
 impl Api {
+    /// Whether the apiserver listens and passes its readiness checks.
+    pub fn is_ready(&self) -> bool {
+        TcpStream::connect(self.0.addr).is_ok() && self.exchange("GET", "/readyz", "text/plain", "").is_ok()
+    }
+
     /// Reads an object or a list.
     pub fn get(&self, path: &str) -> Result<Value, String> {
         self.request("GET", path, "application/json", "")
@@ -28,6 +34,10 @@ impl Api {
     }
 
     fn request(&self, method: &str, path: &str, content_type: &str, body: &str) -> Result<Value, String> {
+        serde_json::from_str(&self.exchange(method, path, content_type, body)?).map_err(|error| error.to_string())
+    }
+
+    fn exchange(&self, method: &str, path: &str, content_type: &str, body: &str) -> Result<String, String> {
         // A response to HTTP/1.0 has no chunks, and ends with the connection.
         let head = format!("{method} {path} HTTP/1.0\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\r\n", body.len());
         let mut socket = connect(&self.0);
@@ -35,7 +45,7 @@ impl Api {
         let mut response = String::new();
         socket.read_to_string(&mut response).map_err(|error| error.to_string())?;
         match response.split_once("\r\n\r\n") {
-            Some((head, body)) if head.starts_with("HTTP/1.0 2") => serde_json::from_str(body).map_err(|error| error.to_string()),
+            Some((head, body)) if head.starts_with("HTTP/1.0 2") => Ok(body.to_owned()),
             _ => Err(response),
         }
     }

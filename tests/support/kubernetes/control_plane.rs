@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use rcgen::{ExtendedKeyUsagePurpose as Usage, KeyPair};
 use tempfile::TempDir;
@@ -11,13 +12,18 @@ use super::api::Api;
 use super::kubectl::Kubectl;
 use crate::support::cluster::members::Cluster;
 use crate::support::server::{Target, free_port};
-use crate::support::wait::until;
+use crate::support::wait::{DEADLINE, until_within};
 use crate::support::{Certs, Server, oracle};
 
 /// The address that the apiserver advertises. Endpoints validation rejects loopback addresses, and
 /// nothing connects to it, so it is a documentation address (RFC 5737).
 const ADVERTISED: &str = "--advertise-address=198.51.100.1";
 const SERVICES: &str = "--service-cluster-ip-range=10.96.0.0/16";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+/// Several control planes may start at once.
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+/// Faster polling would take the CPU from the component that is starting.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The etcd endpoints that the apiserver stores its objects in.
 pub struct Store<'s> {
@@ -85,9 +91,9 @@ impl ControlPlane {
         let (name, mut command) = self.files.apiserver(store);
         command.args(flags);
         self.run((name, command));
-        until("the apiserver to be ready", || {
+        until_within("the apiserver to be ready", START_TIMEOUT, POLL_INTERVAL, || {
             self.assert_running();
-            self.kubectl.try_raw("/readyz").filter(|body| body == "ok")
+            self.api().is_ready().then_some(())
         });
     }
 
@@ -118,9 +124,9 @@ impl ControlPlane {
     }
 
     fn wait_for_leader(&mut self, lease: &str) {
-        until(&format!("{lease} to lead"), || {
+        until_within(&format!("{lease} to lead"), START_TIMEOUT, POLL_INTERVAL, || {
             self.assert_running();
-            self.kubectl.try_json(&["get", "lease", lease, "-n", "kube-system"])?["spec"]["holderIdentity"].as_str().map(|_| ())
+            self.api().get(&format!("{LEASES}/{lease}")).ok()?["spec"]["holderIdentity"].as_str().map(|_| ())
         });
     }
 
@@ -181,6 +187,23 @@ impl ControlPlane {
         command.args(["--secure-port=0", &format!("--leader-elect-resource-name={lease}")]).args(flags);
         self.run((lease, command));
         self.wait_for_leader(lease);
+    }
+
+    /// Restarts those stand-ins of [`ControlPlane::start_election`] that have lost their election, with the default timings.
+    /// Returns their number.
+    pub fn restart_lost_elections(&mut self, leases: &[&str]) -> usize {
+        let mut lost = self.exited();
+        lost.retain(|name| leases.contains(name));
+        self.components.retain(|component| !lost.contains(&component.name));
+        for lease in &lost {
+            // The successor need not wait for the Lease to expire.
+            let release = serde_json::json!({"spec": {"holderIdentity": null}});
+            until_within("the release of a Lease", DEADLINE, POLL_INTERVAL, || {
+                self.api().patch(&format!("{LEASES}/{lease}"), &release).ok()
+            });
+            self.start_election(lease, &[]);
+        }
+        lost.len()
     }
 
     /// The names of the components that have exited.
