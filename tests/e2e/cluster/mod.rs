@@ -14,6 +14,7 @@ mod faults;
 mod hashes;
 mod load;
 mod membership;
+mod relay;
 mod repair;
 mod scenarios;
 mod second_cluster;

@@ -135,6 +135,12 @@ fn members_upgrade_one_at_a_time_from_9bfe48e7() {
     upgrade_one_at_a_time(RELEASE_0_5);
 }
 
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn linearizable_when_a_relay_target_dies_beside_9bfe48e7() {
+    super::relay::check_relays_beside(&released(RELEASE_0_5));
+}
+
 /// Only upgraded members fail over early, and only they may send a forwarded proposal again.
 #[test]
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
