@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
+use crate::support::measure::env_var;
 use crate::support::under_test;
 
 /// Returns the hardware, kernel, server versions, commit and date, by name.
@@ -11,6 +12,7 @@ pub fn describe() -> BTreeMap<String, String> {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let memory: u64 = field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0);
     let oracles = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin");
+    let kubernetes = env_var("KUBE_BIN").map_or_else(|| oracles.clone(), Into::into);
     let version = |binary: &Path| first_line(Command::new(binary).arg("--version"));
     [
         ("cpu", format!("{}, {cores} cores, {}", field("/proc/cpuinfo", "model name"), std::env::consts::ARCH)),
@@ -22,7 +24,7 @@ pub fn describe() -> BTreeMap<String, String> {
         ("dirty_expire_centisecs", first_line(Command::new("cat").arg("/proc/sys/vm/dirty_expire_centisecs"))),
         // Empty if the program is not built, because not every benchmark needs it.
         ("etcd", version(&oracles.join("etcd"))),
-        ("kubernetes", version(&oracles.join("kube-apiserver"))),
+        ("kubernetes", version(&kubernetes.join("kube-apiserver"))),
         ("commit", commit()),
         ("date", first_line(Command::new("date").args(["-u", "+%Y-%m-%d"]))),
     ]

@@ -10,6 +10,7 @@ mod auth;
 mod background;
 mod backup;
 mod backup_log;
+mod bad_board;
 mod bad_card;
 mod card;
 mod cluster;
@@ -67,7 +68,8 @@ const BENCHMARKS: &[Benchmark] = &[
         failover::run,
         "Write pause after losing the leader; elections under stress; needs root (LOADS, ROUNDS, MINUTES)",
     ),
-    ("bad-card", bad_card::run, "One card of three stalls, fills up or is slow; needs root (LOADS)"),
+    (bad_board::NAME, bad_board::run, "API requests and elections while one board of three fails; needs root (LOADS, ROUNDS)"),
+    ("bad-card", bad_card::run, "Put latency while one card of three is slow; needs root"),
     ("auth", auth::run, "Rates of authenticated puts and ranges beside unauthenticated ones (LOADS, ROUNDS, TOTAL)"),
     ("gateway", gateway::run, "Rates of JSON puts and ranges over HTTP/1.1 (LOADS, ROUNDS, TOTAL)"),
     ("growth", growth::run, "Costs by value size and by number of clients, keys and watchers (LOADS, ROUNDS)"),

@@ -102,6 +102,7 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "wear" => tables::wear(measured),
         "k3s-switch" => tables::k3s_switch(&measured.k3s_switch),
         "growth" => tables::growth(),
+        "bad-board" => reports::bad_board(),
         _ => reports::table(name),
     }
 }
@@ -117,6 +118,11 @@ fn markdown(header: &[&str], text_columns: usize, rows: &[Vec<String>]) -> Strin
 /// A sentence that says which build was measured, where and how often.
 fn provenance(benchmark: &str, machine: &BTreeMap<String, String>, rounds: usize) -> Option<String> {
     let rounds = if rounds == 1 { "one round".to_owned() } else { format!("medians of {rounds} rounds") };
+    provenance_with(benchmark, machine, &rounds)
+}
+
+/// Like [`provenance`], with any description of the rounds.
+fn provenance_with(benchmark: &str, machine: &BTreeMap<String, String>, rounds: &str) -> Option<String> {
     let build = machine.get("build")?;
     let commit = machine.get("commit")?;
     let cpu = machine.get("cpu")?;

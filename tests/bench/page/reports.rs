@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{markdown, provenance};
+use super::{markdown, provenance, provenance_with};
+use crate::bad_board::{self, Case};
 use crate::results;
 use crate::table::show;
 
@@ -53,11 +54,6 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         "bad-card",
         BOTH,
         &[
-            ("A follower's card stalls for 13 s: longest pause of its clients, ms", &["stalled follower"]),
-            ("The same for the leader", &["stalled leader"]),
-            ("Other files fill a follower's card: until its watches end, s", &["full follower: until"]),
-            ("The same for the leader", &["full leader: until"]),
-            ("Puts that fail at another member during that hand-over", &["full leader: failed"]),
             ("A follower's card is ten times slower: factor on the put latency, at the worst member", &["slow follower"]),
             ("The same for the leader", &["slow leader"]),
         ],
@@ -113,6 +109,30 @@ pub fn silent_leader() -> Option<Vec<String>> {
     )
 }
 
+/// The block of the `bad-board` benchmark, which has three rows of the report in each of its own.
+pub fn bad_board() -> Option<String> {
+    let report = read(bad_board::NAME)?;
+    let mut rows = Vec::new();
+    for case in Case::all() {
+        let mut row = vec![case.title().to_owned()];
+        for figure in bad_board::FIGURES {
+            let line = report.lines().find(|line| line.starts_with(&format!("| {case}: {figure}")))?;
+            row.extend(line.split('|').skip(2).take(2).map(|cell| cell.trim().trim_end_matches(".00").to_owned()));
+        }
+        rows.push(row);
+    }
+    let header =
+        ["", "Slowest request, s: Bramble", "etcd", "Failed requests: Bramble", "etcd", "Lost elections: Bramble", "etcd"];
+    let rounds = report.lines().find(|line| line.starts_with(bad_board::ROUNDS_NOTE))?;
+    Some(format!("{}\n{}", markdown(&header, 1, &rows), provenance_with(bad_board::NAME, &machine(&report), rounds)?))
+}
+
+/// The fields at the start of a report.
+fn machine(report: &str) -> BTreeMap<String, String> {
+    let fields = report.lines().map_while(|line| line.split_once(": "));
+    fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
 fn read(benchmark: &str) -> Option<String> {
     std::fs::read_to_string(results::latest(&format!("{benchmark}.txt"))).ok()
 }
@@ -131,8 +151,6 @@ pub fn table(benchmark: &str) -> Option<String> {
     };
     let report = read(benchmark)?;
     let rows = quotes.iter().map(|quote| row(&report, quote, header)).collect::<Option<Vec<_>>>()?;
-    let fields = report.lines().map_while(|line| line.split_once(": "));
-    let machine: BTreeMap<String, String> = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let rounds = report.to_lowercase().split("medians of ").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
-    Some(format!("{}\n{}", markdown(header, 1, &rows), provenance(benchmark, &machine, rounds.unwrap_or(1))?))
+    Some(format!("{}\n{}", markdown(header, 1, &rows), provenance(benchmark, &machine(&report), rounds.unwrap_or(1))?))
 }

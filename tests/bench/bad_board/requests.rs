@@ -1,0 +1,88 @@
+//! An open-loop load on kube-apiserver: each request starts on schedule, without waiting for earlier ones.
+
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread::{self, ScopedJoinHandle};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use crate::support::cluster::members::until_slowly;
+use crate::support::kubernetes::api::Api;
+
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Bounds the threads and sockets. When so many requests wait, the oldest has already missed every target.
+const MAX_PENDING: usize = 64;
+const OLD_OBJECTS: usize = 100;
+/// Each old object takes pages of its own in the store.
+const OLD_OBJECT_BYTES: usize = 4096;
+
+/// The outcome of one round's requests.
+#[derive(Default)]
+pub struct Requests {
+    pub sent: usize,
+    /// The longest time to a response or an error.
+    pub slowest: Duration,
+    /// The time from the start of the round to that of the slowest request.
+    pub slowest_at: Duration,
+    /// The error of each failed request.
+    pub errors: Vec<String>,
+}
+
+/// Creates the objects that the load reads and updates.
+pub fn create_old_objects(api: &Api) {
+    until_slowly("the default namespace", || api.get("/api/v1/namespaces/default").ok());
+    for number in 0..OLD_OBJECTS {
+        let metadata = json!({"name": format!("old-{number}"), "labels": {"number": number.to_string()}});
+        api.create(CONFIG_MAPS, &json!({"metadata": metadata, "data": {"text": "x".repeat(OLD_OBJECT_BYTES)}})).unwrap();
+    }
+}
+
+/// Sends requests while `event` runs, and waits for their responses.
+pub fn during(api: &Api, event: impl FnOnce()) -> Requests {
+    thread::scope(|scope| {
+        let (running, ended) = mpsc::channel();
+        let load = scope.spawn(move || send_until(api, &ended));
+        event();
+        drop(running);
+        load.join().unwrap()
+    })
+}
+
+fn send_until(api: &Api, ended: &Receiver<()>) -> Requests {
+    let started = Instant::now();
+    thread::scope(|scope| {
+        let mut threads: Vec<ScopedJoinHandle<_>> = Vec::new();
+        while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            if threads.iter().filter(|thread| !thread.is_finished()).count() < MAX_PENDING {
+                let number = threads.len();
+                let sent = Instant::now();
+                threads.push(scope.spawn(move || (sent, send(api, number).err(), sent.elapsed())));
+            }
+        }
+        let mut requests = Requests { sent: threads.len(), ..Requests::default() };
+        for thread in threads {
+            let (sent, error, took) = thread.join().unwrap();
+            if took > requests.slowest {
+                requests.slowest = took;
+                requests.slowest_at = sent - started;
+            }
+            if let Some(response) = error {
+                requests.errors.push(format!("at {:.1?}: {}", sent - started, response.lines().last().unwrap_or_default()));
+            }
+        }
+        requests
+    })
+}
+
+/// Sends a create, a get, an update or a consistent list, in turn.
+fn send(api: &Api, number: usize) -> Result<Value, String> {
+    let old = number / 4 % OLD_OBJECTS;
+    let unique = UNIX_EPOCH.elapsed().unwrap().as_nanos().to_string();
+    match number % 4 {
+        0 => api.create(CONFIG_MAPS, &json!({"metadata": {"name": format!("new-{unique}")}})),
+        1 => api.get(&format!("{CONFIG_MAPS}/old-{}", (old + OLD_OBJECTS / 2) % OLD_OBJECTS)),
+        2 => api.patch(&format!("{CONFIG_MAPS}/old-{old}"), &json!({"data": {"time": unique}})),
+        _ => api.get(&format!("{CONFIG_MAPS}?labelSelector=number%3D{old}")),
+    }
+}
