@@ -3,6 +3,33 @@
 use super::*;
 
 #[test]
+fn only_stored_rows_that_the_chosen_branch_returns_are_prefetched() {
+    use crate::mvcc::prefetch::Prefetch;
+    use crate::mvcc::txn::{Path, Step};
+
+    let (_dir, store) = fresh();
+    write_put(&store, "a", "stored");
+    write_put(&store, "b", "stored");
+    checkpoint_fully(&store, &store.backend());
+    write_put(&store, "c", "recent");
+    let with_prev_kv = PutRequest { prev_kv: true, ..put(b"b", b"") };
+    for (request, is_heard, expected) in [
+        (Request::RequestRange(everything(0)), true, &[2, 3][..]),
+        (Request::RequestRange(everything(0)), false, &[]),
+        (Request::RequestRange(RangeRequest { limit: 1, ..everything(0) }), true, &[2]),
+        (Request::RequestPut(put(b"b", b"")), true, &[]),
+        (Request::RequestPut(with_prev_kv.clone()), true, &[3]),
+        (Request::RequestPut(PutRequest { ignore_value: true, ..put(b"b", b"") }), false, &[3]),
+    ] {
+        let mut prefetch = Prefetch { state: &store.state(), is_heard, rows: Vec::new() };
+        prefetch.add_path(&Path { succeeded: true, steps: vec![Step::Op(&request)] });
+        assert_eq!(Vec::from_iter(prefetch.rows.iter().map(|row| row.main)), expected, "{request:?}");
+    }
+    let written = store.bounded_batch().put(&with_prev_kv, &lease_exists).unwrap().unwrap();
+    assert_eq!(written.response.unwrap().prev_kv.unwrap().value, "stored");
+}
+
+#[test]
 fn first_invalid_operation_decides_the_error() {
     let (_dir, store) = fresh();
     write_put(&store, "k", "v");
