@@ -78,6 +78,9 @@ impl DiskArgs {
             DiskAction::Move | DiskAction::AwaitRestore => Files::default(),
         };
         let mut plan = Plan { risks: risks(&service, &place, step), ..Plan::new(headline(step, &place)) };
+        if service.boards.is_some() {
+            plan.say("Meanwhile, a Kubernetes server on this board has no datastore, and may restart. Its pods keep running.");
+        }
         files.describe(&mut plan);
         plan.lines.extend(place.fstab_warning()?);
         if operation.agree(&plan)? {
