@@ -149,8 +149,12 @@ task_k3s_rotation() {
     until_true "the backups carry the new token" as_root pi1 grep -q server:rotated /var/lib/bramble/member.files
 }
 
+# The old card corrupts the WAL before it is replaced.
 replace_card() {
     check_backs_up pi1 /mnt/usb/bramble
+    on pi1 "sudo find /var/lib/bramble/member/wal -name '*.wal' -exec shred --exact --iterations=1 {} +
+        sudo systemctl kill --kill-whom=main --signal=KILL bramble"
+    until_true "the status names the remedy" as_root pi1 sh -c 'bramble status 2>&1 | tee /dev/stderr | grep "run: sudo bramble restore"'
     set_up pi1
     mount_disk pi1 usb
 }
