@@ -88,16 +88,18 @@ objects() {
 
 # check_kubernetes NAMESPACE: the objects are unchanged, Events still expire, and watches and compactions work.
 check_kubernetes() {
-    local before watch
+    local before
+    local events=$box/pi1/root/$1.events
     objects | diff "$box/objects" - || fail "every object should keep its resource version"
     echo "ok: $(wc -l <"$box/objects") objects have kept their resource versions"
     datastore get /registry/events/ --prefix -w json | jq -e 'all(.kvs[]; .lease > 0)' >/dev/null || fail "Events should keep a TTL"
     before=$(revision)
-    kubectl get --raw "/api/v1/configmaps?watch=1&timeoutSeconds=10&resourceVersion=$before" >"$box/events" &
-    watch=$!
+    as_root pi1 systemd-run --quiet --collect --unit=watch --property="StandardOutput=file:/root/$1.events" --property=StandardError=journal \
+        k3s kubectl get --raw "/api/v1/configmaps?watch=1&resourceVersion=$before"
     create_kubernetes_objects "$1"
-    wait $watch
-    jq -r "select(.object.metadata.namespace == \"$1\") | \"\(.type) \(.object.metadata.name)\"" "$box/events" |
+    until_true "the watch has seen the last change" grep -q DELETED "$events"
+    as_root pi1 systemctl stop watch
+    jq -r "select(.object.metadata.namespace == \"$1\") | \"\(.type) \(.object.metadata.name)\"" "$events" |
         diff <(seq -f 'ADDED item-%g' 50 && printf 'MODIFIED item-1\nDELETED item-2\n') - || fail "a watch should see each change once"
     until_true "kube-apiserver has compacted the datastore" is_compacted "$before"
     write_key
