@@ -149,12 +149,17 @@ task_k3s_rotation() {
     until_true "the backups carry the new token" as_root pi1 grep -q server:rotated /var/lib/bramble/member.files
 }
 
+# systemd keeps restarting the service, and during each attempt the status only says so.
+check_advises_restore() {
+    until_true "the status advises a restore" as_root pi1 sh -c 'bramble status 2>&1 | tee /dev/stderr | grep "run: sudo bramble restore"'
+}
+
 # The old card corrupts the WAL before it is replaced.
 replace_card() {
     check_backs_up pi1 /mnt/usb/bramble
     on pi1 "sudo find /var/lib/bramble/member/wal -name '*.wal' -exec shred --exact --iterations=1 {} +
         sudo systemctl kill --kill-whom=main --signal=KILL bramble"
-    until_true "the status names the remedy" as_root pi1 sh -c 'bramble status 2>&1 | tee /dev/stderr | grep "run: sudo bramble restore"'
+    check_advises_restore
     set_up pi1
     mount_disk pi1 usb
 }
@@ -196,7 +201,7 @@ task_k3s_purge() {
     said 'sudo bramble k3s leave'
     said 'after a purge, first run: sudo bramble restore'
     install_package pi1
-    fails pi1 'sudo bramble status' 'sudo bramble restore'
+    check_advises_restore
     on pi1 'sudo bramble restore --yes'
     follow pi1 'sudo systemctl restart k3s'
     check_closed
