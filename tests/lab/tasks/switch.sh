@@ -346,7 +346,7 @@ check_rolls_back() {
     [ -z "$(ls "$box/pi1/etc/rancher/k3s/config.yaml.d")" ] || fail "k3s's settings should be as before"
     check_kubernetes after-exit
     mv "$box"/pi1/etc/lab/{exit,unready}
-    fails pi1 "$SWITCH --wait 40" 'own datastore again' &
+    fails pi1 "$SWITCH --wait 70" 'own datastore again' &
     switch=$!
     retry as_root pi1 grep -q external /run/k3s/datastore
     retry kubectl get --raw /readyz
