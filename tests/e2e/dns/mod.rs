@@ -82,7 +82,7 @@ fn get(host: &str, port: u16, timeout: &str) -> Output {
 }
 
 #[test]
-fn system_slow_dns_elects_a_leader() {
+fn system_leader_is_elected_with_slow_dns() {
     let Some(network) = Network::enter() else { return };
     let dns = NameServer::unicast();
     dns.set(&NAMES, ADDRESS);

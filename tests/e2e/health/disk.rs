@@ -32,7 +32,7 @@ fn inject(server: &Server, call: &str, how: &str) -> Option<Running> {
 }
 
 #[test]
-fn system_slow_syncs_are_reported_until_they_are_rare() {
+fn system_long_syncs_are_reported_until_they_are_rare() {
     let Some(slow) = SlowVolume::mount() else { return };
     let server = Server::builder().data_dir(slow.volume.path().join("data")).start();
     slow.set_flush_time(Duration::from_millis(1100));

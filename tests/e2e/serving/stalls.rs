@@ -50,7 +50,7 @@ fn system_hung_disk_fails_health_and_is_logged() {
 }
 
 #[test]
-fn system_slow_syncs_are_logged_once() {
+fn system_long_syncs_are_logged_once() {
     let Some(volume) = SlowVolume::mount() else { return };
     let server = Server::builder().data_dir(volume.volume.path().join("data")).start();
     let client = server.client();
