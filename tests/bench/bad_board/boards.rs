@@ -50,12 +50,16 @@ const STALL: Duration = Duration::from_secs(60);
 const OUTAGE: Duration = Duration::from_secs(15);
 /// The time between a leadership transfer and the event.
 const SETTLE: Duration = Duration::from_secs(2);
+/// The least time between the short events of all clusters. An API server that reconnects takes a core for a second or two.
+const SPACING: Duration = Duration::from_secs(6);
 /// How long the requests continue once all members serve. The local member ends its relays within this time.
 const AFTERMATH: Duration = Duration::from_secs(8);
 const MISSED_WRITES: usize = 20_000;
 
 /// Held during the parts of a round that use all cores, so that they do not overlap those of another cluster.
 static CPU: Mutex<()> = Mutex::new(());
+/// Held for [`SPACING`] before a short event.
+static TURN: Mutex<()> = Mutex::new(());
 
 /// The outcome of one event.
 pub struct Round {
@@ -113,7 +117,12 @@ impl Boards {
         }
         let leader = if self.case.is_leader { affected } else { HEALTHY };
         self.cluster.move_leader(leader);
-        sleep(SETTLE);
+        if matches!(event, Event::Silent | Event::Full | Event::Upgrade) {
+            let _turn = TURN.lock();
+            sleep(SPACING);
+        } else {
+            sleep(SETTLE);
+        }
         if event == Event::Returns {
             self.cluster.kill(REMOTE);
             self.cluster.leader();

@@ -9,6 +9,7 @@ mod requests;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Barrier, Mutex};
+use std::time::Duration;
 use std::{fmt, thread};
 
 use super::report::Report;
@@ -27,6 +28,8 @@ pub const ROUNDS_NOTE: &str = "maxima and sums of";
 
 /// How many control planes start at the same time.
 const CONCURRENT_STARTS: usize = 3;
+/// Keeps the stalls of a leader and of a follower from starting and ending together.
+const LEADER_OFFSET: Duration = Duration::from_secs(15);
 /// The nice value of a trial whose target is shorter than the other trials' bursts of CPU time.
 const PREFERRED_NICE: i32 = -10;
 
@@ -53,6 +56,9 @@ impl Trial {
     }
 
     fn measure(&mut self, mut boards: Boards, rounds: usize) {
+        if self.case.is_leader && self.case.event.needs_card() {
+            thread::sleep(LEADER_OFFSET);
+        }
         for number in 1..=rounds {
             let round = boards.run_round();
             println!("{self} {number}: {round}");

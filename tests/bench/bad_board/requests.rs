@@ -10,9 +10,11 @@ use crate::support::cluster::members::until_slowly;
 use crate::support::kubernetes::api::Api;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const INTERVAL: Duration = Duration::from_millis(100);
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Most pauses begin with the event, so the first requests follow each other closely.
+const FIRST_INTERVALS: [Duration; 8] = [Duration::from_millis(40); 8];
 /// Bounds the threads and sockets. When so many requests wait, the oldest has already missed every target.
-const MAX_PENDING: usize = 64;
+const MAX_PENDING: usize = 32;
 const OLD_OBJECTS: usize = 100;
 /// Each old object takes pages of its own in the store.
 const OLD_OBJECT_BYTES: usize = 4096;
@@ -53,7 +55,7 @@ fn send_until(api: &Api, ended: &Receiver<()>) -> Requests {
     let started = Instant::now();
     thread::scope(|scope| {
         let mut threads: Vec<ScopedJoinHandle<_>> = Vec::new();
-        while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        while ended.recv_timeout(*FIRST_INTERVALS.get(threads.len()).unwrap_or(&INTERVAL)) == Err(RecvTimeoutError::Timeout) {
             if threads.iter().filter(|thread| !thread.is_finished()).count() < MAX_PENDING {
                 let number = threads.len();
                 let sent = Instant::now();
