@@ -92,12 +92,12 @@ impl Boards {
         let dir = tempfile::Builder::new().prefix("bramble-boards-").tempdir().unwrap();
         let card =
             case.event.needs_card().then(|| SlowVolume::mount().expect("this benchmark needs root, FUSE and loop devices"));
-        let cluster = Cluster::of_boards(&[(); 3].map(|()| Address::direct()), |member, builder| match &card {
+        let mut cluster = Cluster::of_boards(&[(); 3].map(|()| Address::direct()), |member, builder| match &card {
             Some(card) if member == LOCAL => configure(builder, side, card.volume.path()),
             _ => configure(builder, side, &dir.path().join(name(member))),
         });
         if case.event == Event::Repair {
-            store_100_megabytes(&cluster);
+            store_100_megabytes(&mut cluster);
         }
         let mut plane = ControlPlane::start_apiserver_only(&cluster.server(LOCAL).into(), &[]);
         requests::create_old_objects(&plane.api());
@@ -244,12 +244,20 @@ fn configure(builder: Builder, side: Side, dir: &Path) -> Builder {
     }
 }
 
-fn store_100_megabytes(cluster: &Cluster) {
+/// The local member gets the data as a Raft snapshot. Otherwise its young WAL could rebuild the store without the peers.
+fn store_100_megabytes(cluster: &mut Cluster) {
+    cluster.move_leader(HEALTHY);
+    cluster.kill(LOCAL);
     let value = filler(2000);
-    for batch in 0..500 {
-        cluster
-            .call_with_retry(LOCAL, &then((0..100).map(|number| put(format!("/bulk/{batch}/{number}"), &value).op()).collect()));
+    let client = cluster.server(HEALTHY).client();
+    let batch = |batch| then((0..5).map(|number| put(format!("/bulk/{batch}/{number}"), &value).op()).collect());
+    for result in client.call_all(&(0..10_000).map(batch).collect::<Vec<_>>(), 50) {
+        result.expect("two members accept writes");
     }
+    // The leader shortens its log after a checkpoint.
+    client.call(&DefragmentRequest {});
+    cluster.spawn(LOCAL);
+    cluster.call_with_retry(LOCAL, &key("ready?"));
     cluster.server(LOCAL).client().call(&DefragmentRequest {});
 }
 
