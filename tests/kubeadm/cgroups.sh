@@ -40,6 +40,16 @@ enter_cgroups() {
     done <"$1/cgroups"
 }
 
+# lift_io_limits GROUP: a process that waits for a throttled write outlives SIGKILL.
+lift_io_limits() {
+    local file device
+    find "$1" -name 'blkio.throttle.*_bps_device' | while read -r file; do
+        if read -r device _ <"$file"; then
+            echo "$device 0" >"$file"
+        fi
+    done
+}
+
 try_remove_cgroups() {
     local group
     local status=0
@@ -47,6 +57,7 @@ try_remove_cgroups() {
         [ -d "$group/$2" ] || continue
         # runc freezes a container for a moment while it updates it, and a frozen process outlives SIGKILL.
         find "$group/$2" -name freezer.state -exec sh -c 'echo THAWED | tee "$@"' sh {} + >/dev/null || true
+        lift_io_limits "$group/$2" || true
         find "$group/$2" -depth -type d -exec rmdir {} + || status=1
     done <"$1/cgroups"
     return $status

@@ -55,6 +55,8 @@ await() {
 report_failure() {
     local logs=$work/../failure
     local node
+    # Otherwise pid 1 could not exit while a card is stalled.
+    lift_io_limits "$(awk '$1 == "blkio" { print $4 }' "$work/cgroups")" || true
     tail -n 40 "$work/transcript.log" >&3
     rm -rf "$logs"
     mkdir "$logs"
