@@ -17,6 +17,9 @@ const SOCKET_BUFFER_BYTES: usize = 128 << 10;
 /// A connection that has been silent for this long probably has no request in flight.
 const QUIET: Duration = Duration::from_millis(400);
 const MIN_QUIET: Duration = Duration::from_millis(10);
+/// The connections end at this many different times. Dozens of handshakes at once would pause an API server, whose busy
+/// connections would then seem quiet.
+const CLOSING_SLOTS: u32 = 31;
 
 /// Copies until both sides have closed, or for at most the time that `released` resolves to.
 pub(super) async fn copy(client: &TcpStream, target: &TcpStream, released: impl Future<Output = Duration>) -> io::Result<()> {
@@ -25,13 +28,17 @@ pub(super) async fn copy(client: &TcpStream, target: &TcpStream, released: impl 
         sockopt::set_socket_recv_buffer_size(socket, SOCKET_BUFFER_BYTES)?;
         sockopt::set_socket_send_buffer_size(socket, SOCKET_BUFFER_BYTES)?;
     }
+    let slot = u32::from(client.peer_addr()?.port()) % CLOSING_SLOTS;
     let client = Async::new(client)?;
     let target = Async::new(target)?;
     let has_moved = AtomicBool::new(false);
     let both =
         async { future::try_zip(forward(&client, &target, &has_moved), forward(&target, &client, &has_moved)).await.map(drop) };
     let ended = async {
-        await_quiet(released.await, &has_moved).await;
+        let grace = released.await;
+        let delay = grace / 2 * slot / CLOSING_SLOTS;
+        Timer::after(delay).await;
+        await_quiet(grace - delay, &has_moved).await;
         Ok(())
     };
     future::or(both, ended).await
