@@ -33,12 +33,13 @@ cd "$RIG/home" && exec sh -c "$*""#,
     ),
     ("id", r#"[ -e "$RIG/$HOST.root" ] && echo 0 || echo 1000"#),
     ("sudo", r#"echo "$HOST" >>"$RIG/sudo.log"; exec "$@""#),
-    ("grep", r#"[ "$2" = "this $HOST" ] && [ ! -e "$RIG/$HOST.other" ]"#),
+    ("grep", r#"{ [ "$2" = "this $HOST" ] || [ "${3##*/}" = k3s.yaml ]; } && [ ! -e "$RIG/$HOST.other" ]"#),
     ("systemctl", r#"[ "$1" = show ] || echo "$HOST systemctl $*" >>"$RIG/steps.log""#),
     (
         "bramble",
         r#"[ "$2" = install ] || exit 1
 dir=$3; shift 3
+[ "$dir" != /etc/bramble-cluster ] || { echo "$HOST" install "$dir" "$@" >>"$RIG/steps.log"; exit; }
 [ "$(stat -c %a "$dir" "$dir/member.key" | xargs)" = "700 600" ] || exit 9
 [ ! -e "$RIG/$HOST.refuses" ] || { echo "Error: no quorum" >&2; exit 1; }
 while [ -e "$RIG/$HOST.slow" ]; do echo installing; sleep 0.05; done
