@@ -284,6 +284,8 @@ fn member_with_a_stalled_disk_serves_and_a_power_cut_loses_nothing() {
     for stalled in 1..=3 {
         let mut world = World::calm(1, 3, &[Timing::Default]);
         let term = world.highest_term();
+        // As on the transport's lane for entries. After a rejected append, the leader waits for a sync of the follower.
+        world.keeps_order = true;
         world.stall(stalled, true);
         for _ in 0..120 {
             assert!(world.put(stalled) < 100 * MILLI, "member {stalled}");

@@ -90,7 +90,7 @@ impl World {
             let delay = self.rng.between(MILLI, 3 * ELECTION);
             self.after(delay, SimEvent::Deliver(message.clone()));
         }
-        let mut delay = self.latency();
+        let mut delay = if self.keeps_order { 3 * MILLI } else { self.latency() };
         if self.rng.permille(self.plan.late) {
             self.facts.coverage.hit("a message is delayed");
             delay = self.rng.between(20 * MILLI, 4 * ELECTION);

@@ -116,6 +116,8 @@ pub struct World {
     pub timings: BTreeMap<u64, Timing>,
     /// The member whose event loop does not run, although its other threads do.
     pub blocked_loop: Option<u64>,
+    /// Whether Raft messages arrive in the order in which they were sent.
+    pub keeps_order: bool,
     pub cuts: BTreeSet<(u64, u64)>,
     pub facts: Facts,
     pub plan: FaultPlan,
@@ -179,6 +181,7 @@ impl World {
             mix,
             timings: BTreeMap::new(),
             blocked_loop: None,
+            keeps_order: false,
             facts: Facts::default(),
             plan: FaultPlan::default(),
             transfers: Vec::new(),
