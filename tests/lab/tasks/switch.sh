@@ -438,6 +438,7 @@ scenario_kill_etcd() {
         # directory remains without its link.
         quietly "sudo systemctl stop k3s; sudo bramble snapshot save /root/back.db; sudo systemctl disable --now bramble
             sudo rm -rf $SERVER/db/etcd /etc/rancher/k3s/config.yaml.d /var/lib/bramble /var/lib/private/bramble/member
+            sudo rm /etc/systemd/system/k3s.service.d/bramble.conf; sudo systemctl daemon-reload
             sudo etcdutl snapshot restore /root/back.db --data-dir $SERVER/db/etcd; sudo systemctl start k3s"
     done
 }
