@@ -17,11 +17,16 @@ const STEPS_PER_ROUND: u32 = 5;
 /// Runs until it is dropped.
 pub(super) async fn poll_members(own: Handle, links: Links, timers: Arc<dyn Timers>) {
     let started = timers.now();
-    for step in (1..=STEPS_PER_ROUND).cycle() {
-        timers.sleep(STEP).await;
+    let mut step = 0;
+    let mut stride = 1;
+    loop {
+        timers.sleep(STEP * stride).await;
+        step = (step + stride) % STEPS_PER_ROUND;
+        // A single member has nothing to decide between two rounds.
+        stride = if step == 0 && own.members().len() == 1 { STEPS_PER_ROUND } else { 1 };
         let uptime = timers.now().saturating_sub(started);
         own.update_availability();
-        let (members, committed) = own.start_health_round(step == STEPS_PER_ROUND);
+        let (members, committed) = own.start_health_round(step == 0);
         for member in members {
             // A question to a disconnected member would only add connection attempts.
             if !links.is_connected(member) {
