@@ -85,8 +85,9 @@ fn read(trace: &str, files: &BTreeMap<String, PathBuf>) -> Counts {
             if name == "pwrite64" && files.get(fd).is_some_and(|file| file.extension().is_some_and(|kind| kind == "wal")) {
                 wal_thread = thread;
             }
-            // Outside valgrind, `clock_gettime` goes through the vDSO and is not a system call.
-            if name != "clock_gettime" {
+            // Outside valgrind, `clock_gettime` goes through the vDSO and is not a system call. The read monitor
+            // sleeps ten times a second, whatever the load, so its share would only measure the machine's speed.
+            if !["clock_gettime", "clock_nanosleep"].contains(&name) {
                 *counts.calls.entry(name.to_owned()).or_default() += 1;
             }
         }
