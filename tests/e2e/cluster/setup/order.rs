@@ -54,7 +54,7 @@ fn system_slow_data_founds_the_cluster_and_outlives_the_ca() {
     assert!(boards.sh("bramble cluster init pi1 pi2 --ssh").success().contains("pi2 founds the cluster"));
     boards.sh("bramble cluster add pi3 --ssh").success();
     let k3s = boards.on(1, K3S_SETTINGS).success();
-    assert!(k3s.contains("https://pi3:2379"), "{k3s}");
+    assert!(k3s.contains("K3S_DATASTORE_ENDPOINT=https://127.0.0.1:2379\n"), "{k3s}");
     assert_ne!(boards.on(3, K3S_SETTINGS).code, Some(0), "a k3s on SQLite has lost sight of its data");
 
     let members = boards.members(1);
