@@ -62,6 +62,11 @@ pub const FOUNDING_SETTINGS: &str = "/run/bramble-cluster.env";
 /// Exists from before a change of k3s's drop-in until its restart, so that an interrupted run is completed.
 pub const RESTART_MARKER: &str = "/run/bramble-k3s-restart";
 
+// `cluster client`
+
+/// The place to which the owner copies a client's folder on a Kubernetes server.
+pub const CLIENT_DIR: &str = "/etc/bramble-client";
+
 // `k3s`
 
 /// The settings that a switch gives the service. Every user can read them.

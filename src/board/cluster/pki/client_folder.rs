@@ -6,14 +6,13 @@ use std::path::Path;
 use super::kubernetes::{self, Endpoints};
 use super::roster::{CLIENT_PORT, MAX_NAME_BYTES, Roster};
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY};
+use crate::board::machine::paths::CLIENT_DIR;
 use crate::error::Fault;
 use crate::terminal::Result;
 
 /// Starts the name of a client's folder. A board's name has no underscore.
 const FOLDER_PREFIX: &str = "client_";
 const ENVIRONMENT: &str = "client.env";
-/// The place of the folder on a Kubernetes server.
-const INSTALLED: &str = "/etc/bramble-client";
 
 /// Whether `text` can name a client. Such a name needs no escaping in a path or a shell command.
 pub fn is_name(text: &str) -> bool {
@@ -47,5 +46,5 @@ pub fn write_settings(dir: &Path, roster: &Roster) -> Result<()> {
          export ETCDCTL_KEY=\"$PWD/{CLIENT_KEY}\"\n"
     );
     folder::write(&dir.join(ENVIRONMENT), &text)?;
-    kubernetes::write(dir, INSTALLED, Endpoints::Remote, &roster.boards)
+    kubernetes::write(dir, CLIENT_DIR, Endpoints::Remote, &roster.boards)
 }
