@@ -108,7 +108,9 @@ impl Planner<'_> {
         if holders.len() > 1 {
             let list: Vec<String> =
                 holders.iter().map(|(at, keys)| format!("{} has {keys} keys", self.rollout.installs[*at].board.name)).collect();
-            return Err(failure(format!("several boards have data: {}", list.join(", "))).remedy("Run this without --ssh, and install first on the board whose data is to stay. The others ask before they give up theirs"));
+            let remedy = "Run this without --ssh, and install first on the board whose data is to stay. The others ask \
+                          before they give up theirs";
+            return Err(failure(format!("several boards have data: {}", list.join(", "))).remedy(remedy));
         }
         // A stopped server may have data too.
         let Some(at) = holders.first().map(|(at, _)| *at).or_else(|| counts.iter().position(Option::is_none)) else {
