@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-/// What happens to one member. The first two happen on another board than the API server's.
+/// The injected fault. `Silent` and `Returns` affect a remote member, and the others affect the API server's local member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Event {
     Silent,
