@@ -1,14 +1,15 @@
 //! Administers the installed service and its cluster. `ctl` parses the arguments.
 //!
 //! ```text
-//! operation/  the entry of every command that changes this board, and the commands that have not finished
-//! machine/    this board's files, disks, services and store
-//! remote/     requests to members, and ssh
-//! k3s/        `k3s`, and the model of this board's k3s
-//! cluster/    `cluster`
-//! backup/     `backup`
-//! restore/    `restore`
-//! disk/       `disk`
+//! operation/    the entry of every command that changes this board, and the commands that have not finished
+//! machine/      this board's files, disks, services and store
+//! remote/       requests to members, and ssh
+//! description/  what a new card needs beside the store
+//! k3s/          `k3s`, and the model of this board's k3s
+//! cluster/      `cluster`
+//! backup/       `backup`
+//! restore/      `restore`
+//! disk/         `disk`
 //! ```
 //!
 //! Each command derives its next step from the files, the service and the member list, so it can be run again after an
@@ -16,6 +17,7 @@
 
 pub mod backup;
 pub mod cluster;
+pub mod description;
 pub mod disk;
 pub mod k3s;
 pub mod machine;

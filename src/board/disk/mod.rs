@@ -11,12 +11,12 @@ mod plan;
 mod steps;
 
 use super::backup::{installed_destination, resume_on_new_card, warn_of_shared_device};
+use super::description::{Files, Incoming};
 use super::k3s::model::report::print_step_after_replacement;
 use super::machine::folder;
 use super::machine::service::Service;
 use super::machine::store::Store;
 use super::operation::{self, Invocation, Kind, Operation, location_word};
-use super::restore::{Files, Incoming};
 use crate::backup::{Attachments, Staging};
 use crate::config::lossless;
 use crate::data_dir::DataDir;

@@ -8,7 +8,6 @@
 //! histories.rs  opens the chosen backup, or asks which history is meant
 //! candidate.rs  what will be restored, and the report of it
 //! text.rs       describes a state
-//! files.rs      the Kubernetes files that a backup carries
 //! journal.rs    what a later run needs to know about this one
 //! revision.rs   the revision at which the restored store continues
 //! replace.rs    the steps that change the board
@@ -19,7 +18,6 @@
 mod arguments;
 mod candidate;
 mod choice;
-mod files;
 mod histories;
 mod journal;
 mod present;
@@ -31,6 +29,7 @@ mod text;
 use std::fs;
 
 use super::backup::Resumption;
+use super::description::{Files, Incoming};
 use super::k3s::model::report;
 use super::machine::service::Service;
 use super::operation::{self, Kind, Operation, pending};
@@ -44,7 +43,6 @@ use revision::Traces;
 use source::{Checked, Reader};
 
 pub use arguments::RestoreArgs;
-pub use files::{Files, Incoming, keep_aside};
 
 /// Runs the command. `identities` are the keys in the request's files.
 pub fn run(request: &RestoreArgs, identities: Identities) -> Result<()> {

@@ -13,12 +13,12 @@ use std::path::Path;
 
 use super::arguments::RestoreArgs;
 use super::candidate::Candidate;
-use super::files::Files;
 use super::journal;
 use super::revision::Traces;
 use super::source::{Checked, Reader};
 use crate::backup::{Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, Target, save};
 use crate::board::backup::{Resumption, refresh_or_warn};
+use crate::board::description::Files;
 use crate::board::k3s::model::report::print_step_after_replacement;
 use crate::board::k3s::model::{K3sRecord, carried_files, follow_loopback_tls};
 use crate::board::machine::paths::SALVAGE;

@@ -5,14 +5,13 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::journal;
 use crate::backup::{Attachment, Attachments};
 use crate::board::backup::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD};
 use crate::board::k3s::model::facts::ask_for_bootstrap;
 use crate::board::k3s::model::installation::{EXTRACTED_DIRS, TOKEN};
 use crate::board::k3s::model::{Datastore, Fit, Installation, K3sRecord, Role, Tokens, carried_files, record};
 use crate::board::machine::folder;
-use crate::board::machine::paths::OTHER_FILES;
+use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::{METRICS, Tuning};
 use crate::error::Fault;
@@ -200,7 +199,7 @@ impl Files {
             let path = match action {
                 FileAction::Create | FileAction::Replace => file.path().to_owned(),
                 FileAction::Extract => {
-                    journal::create()?;
+                    folder::create_dir(Path::new(RESTORE_DIR), 0o700)?;
                     Path::new(OTHER_FILES).join(file.path().strip_prefix("/").unwrap_or(file.path()))
                 }
             };
