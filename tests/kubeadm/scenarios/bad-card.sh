@@ -32,8 +32,10 @@ limit_card() {
 # lead NODE
 lead() {
     local id
+    local pki=/etc/kubernetes/pki/etcd
     id=$(bramble member list | awk -F', ' -v name="$1" '$3 == name { print $1 }')
-    bramble --endpoints "https://$(address pi1):2379,https://$(address pi2):2379,https://$(address pi3):2379" move-leader "$id"
+    bramble --endpoints "https://$(address pi1):2379,https://$(address pi2):2379,https://$(address pi3):2379" \
+        --cacert $pki/ca.crt --cert $pki/healthcheck-client.crt --key $pki/healthcheck-client.key move-leader "$id"
 }
 
 # config_maps SUFFIX CURL_OPTION...: sends a request to pi1's API server, at a fraction of kubectl's CPU time.
