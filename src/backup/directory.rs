@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::names::BackupFile;
+use super::names::{BackupFile, probe_name};
 use crate::error::Fault;
 use crate::go::format_bytes;
 use crate::host::{Disk, OsDisk, free_bytes, retry_as_owner};
@@ -43,12 +43,14 @@ pub fn create(dir: &Path) -> Result<(), Fault> {
     }
 }
 
-/// Removes the partial files that interrupted attempts of `member` have left.
+/// Removes the partial files and the probe that interrupted attempts of `member` have left.
 pub fn remove_partial_files(dir: &Path, member: &str) -> Result<(), Fault> {
-    let is_partial = |name: &&String| {
-        name.strip_suffix(PARTIAL_SUFFIX).and_then(|name| BackupFile::parse(name, 0)).is_some_and(|backup| backup.is_of(member))
+    let probe = probe_name(member);
+    let is_leftover = |name: &&String| match name.strip_suffix(PARTIAL_SUFFIX) {
+        Some(stem) => stem == probe || BackupFile::parse(stem, 0).is_some_and(|backup| backup.is_of(member)),
+        None => **name == probe,
     };
-    names(dir)?.iter().filter(is_partial).try_for_each(|name| remove(&dir.join(name)))
+    names(dir)?.iter().filter(is_leftover).try_for_each(|name| remove(&dir.join(name)))
 }
 
 fn names(dir: &Path) -> Result<Vec<String>, Fault> {

@@ -87,6 +87,11 @@ pub fn is_far_behind(revision: i64, backup_revision: i64) -> bool {
     backup_revision.saturating_sub(revision) > revision.min(FAR_BEHIND)
 }
 
+/// The name of the file with which `member` tests its destination.
+pub fn probe_name(member: &str) -> String {
+    format!("{}-probe", portable(member))
+}
+
 /// Keeps only the characters that FAT and SMB accept. A checksum keeps altered names distinct.
 pub fn portable(member: &str) -> String {
     let name: String = member.chars().filter(|c| is_portable(*c)).take(MAX_NAME_CHARS).collect();

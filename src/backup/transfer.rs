@@ -12,7 +12,7 @@ use ring::digest::{Context, SHA256};
 
 use super::destination::{Destination, NewFile};
 use super::encoder::{Encoder, Encoding};
-use super::names::portable;
+use super::names::probe_name;
 use super::verify_gzip;
 use super::watchdog::Watchdog;
 use crate::error::Fault;
@@ -89,7 +89,7 @@ impl Transfer {
     }
 
     fn probe_with(&self, member: &str, lines: usize) -> Result<(), Fault> {
-        let name = format!("{}-probe", portable(member));
+        let name = probe_name(member);
         let mut file = Hashing::new(self.destination.create(&name)?);
         (0..lines).try_for_each(|_| file.write_all(PROBE)).map_err(|error| self.unwritable(&name, &error))?;
         let (file, digest) = file.finish();

@@ -255,6 +255,22 @@ fn new_settings_cause_a_backup_at_startup() {
 }
 
 #[test]
+fn interrupted_probe_is_cleaned_up() {
+    let dir = TempDir::new().unwrap();
+    let mut server = prepare(dir.path());
+    start_on_request(&mut server);
+    take_backups(&server, 1);
+    server.terminate();
+    let probes = ["m1-probe", "m1-probe.part", "m2-probe"].map(|name| dir.path().join(name));
+    for probe in &probes {
+        fs::write(probe, "").unwrap();
+    }
+    server.restart();
+    take_backups(&server, 1);
+    assert_eq!(probes.map(|probe| probe.exists()), [false, false, true]);
+}
+
+#[test]
 fn periods_keep_backups_beside_the_count() {
     let dir = TempDir::new().unwrap();
     let mut server = prepare(dir.path());
