@@ -11,6 +11,7 @@ use super::encryption::{Recipient, check_recipients};
 use super::export::Export;
 use super::gzip::verify_gzip;
 use super::ledger::{Ledger, Written};
+use super::lineage::Fingerprint;
 use super::names::BackupFile;
 use super::retention;
 use super::stream::{SnapshotStream, trusted_view};
@@ -263,6 +264,12 @@ impl BackupJob {
         }
     }
 
+    /// The names of the other members.
+    fn peers(&self) -> Vec<String> {
+        let others = self.server.members().into_iter().filter(|member| member.id != self.server.member_id());
+        others.map(|member| member.name).collect()
+    }
+
     /// Writes, verifies and commits a backup.
     fn write_backup(&mut self, survey: &Survey, store_bytes: u64) -> Result<Chain, Fault> {
         let started = Instant::now();
@@ -272,7 +279,8 @@ impl BackupJob {
         let state = NextState {
             revision,
             is_empty: is_empty(&mut view.keyspace).map_err(|fault| self.server.on_read_fault(fault))?,
-            has_peers: !survey.encoding.is_single_member,
+            peers: self.peers(),
+            kubernetes: self.server.kubernetes_uid()?.map(Fingerprint::of),
             now: host::system_time(),
             interval: self.settings.interval,
             waited: started - self.scheduled_at,

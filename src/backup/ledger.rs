@@ -47,6 +47,9 @@ pub struct Ledger {
     /// The skips since the last backup. The destination may be absent until after the next restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skips: Vec<Skip>,
+    /// The revision at which the store was converted from another datastore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub converted_at: Option<i64>,
 }
 
 /// The SHA-256 digests of a backup, in base64. They stand in for its contents, which the member may be unable to decrypt.
@@ -134,6 +137,28 @@ impl Ledger {
     /// The backup that was written last, to any destination.
     pub fn last_file(&self) -> Option<BackupFile> {
         BackupFile::parse(self.names.last()?, 0)
+    }
+
+    /// The one of `backups` that this store wrote last, under any name.
+    pub fn last_among<'b>(&self, backups: impl Iterator<Item = &'b BackupFile>) -> Option<&'b BackupFile> {
+        let own = backups.filter_map(|backup| Some((self.names.iter().rposition(|name| *name == backup.name)?, backup)));
+        own.max().map(|(_, backup)| backup)
+    }
+
+    /// The store's last backup to `destination`, which has the backups `present`, if the member had another name then.
+    pub fn last_before_rename(&self, member: &str, destination: &str, present: &[BackupFile]) -> Option<String> {
+        // A store that has gone back has given up its last backups, and does not continue the ones before those either.
+        let written = self.last.as_ref()?;
+        let kept = self.last_among(present.iter());
+        let is_here = written.destination.as_deref() == Some(destination);
+        // The backups of an old image of the card may have expired, in which case later ones of their history remain.
+        let has_expired =
+            |last: &BackupFile| present.iter().any(|later| later.is_in_history_of(last) && later.sequence > last.sequence);
+        let last = match BackupFile::parse(&written.name, 0) {
+            Some(last) if is_here && (kept.is_none() || has_expired(&last)) => last,
+            _ => kept?.clone(),
+        };
+        if last.is_of(member) { None } else { Some(last.name) }
     }
 
     /// Records those of `skips` that follow the last backup.
@@ -264,7 +289,8 @@ mod tests {
             Ledger::load(dir.path())
         };
         assert_eq!(load(RELEASE_0_3).origin(), Origin::Unrecorded);
-        for fixture in [RELEASE_0_3, WITH_LINEAGE] {
+        let converted = WITH_LINEAGE.replace("}]}", r#"}],"converted_at":5}"#);
+        for fixture in [RELEASE_0_3, WITH_LINEAGE, &converted] {
             assert!(load(fixture).has(&backup(1)));
             load(fixture).save();
             assert_eq!(std::fs::read_to_string(dir.path().join(FILE)).unwrap(), fixture);

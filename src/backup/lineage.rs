@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::host::crc32c::crc32c;
@@ -11,6 +12,8 @@ use crate::host::crc32c::crc32c;
 pub const VERSION: u32 = 1;
 /// The most entries in [`Lineage::earlier`]. The record shares a header of 64 KiB with 60 KiB of attachments.
 pub const MAX_EARLIER: usize = 64;
+/// The most entries in [`Lineage::peers`], for the same reason.
+pub const MAX_PEERS: usize = 6;
 
 /// A chain's place among the others. Times are Unix times in seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +34,42 @@ pub struct Lineage {
     pub is_scheduled: bool,
     /// The full backup has no key.
     pub is_empty: bool,
+    /// Release 0.5 recorded neither this nor the following fields, and ignores them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
+    /// Of the UID of the Kubernetes cluster in the full backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Fingerprint>,
+    /// The names of the cluster's other members, as file names have them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peers: Vec<String>,
+}
+
+/// The first 64 bits of the SHA-256 of something that identifies a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fingerprint(u64);
+
+impl Fingerprint {
+    pub fn of(identifier: impl AsRef<[u8]>) -> Fingerprint {
+        let hash = digest(&SHA256, identifier.as_ref());
+        Fingerprint(u64::from_be_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes")))
+    }
+}
+
+/// How a history may continue another one's revisions without a restore.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Handover {
+    None,
+    /// The store was converted from another datastore, which was at `revision`.
+    Converted {
+        revision: i64,
+    },
+    /// The member has a new name since `revision`. `last` names its last full backup under the former one.
+    Renamed {
+        revision: i64,
+        last: String,
+    },
 }
 
 /// How a store came by the state with which its history begins.
@@ -68,6 +107,15 @@ impl Origin {
 }
 
 impl Lineage {
+    /// Like [`Origin::describe`], but a handover takes precedence.
+    pub fn describe(&self) -> Option<String> {
+        match &self.handover {
+            Some(Handover::Converted { revision }) => Some(format!("was converted at revision {revision}")),
+            Some(Handover::Renamed { revision, .. }) => Some(format!("was renamed at revision {revision}")),
+            Some(Handover::None) | None => self.origin.describe(),
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = crate::json::to_string(self).into_bytes();
         bytes.extend(crc32c(&bytes).to_be_bytes());
@@ -84,6 +132,7 @@ impl Lineage {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backup::names::BackupFile;
 
     const FORMAT_1: &str = concat!(
         r#"{"version":1,"store":7,"origin":{"restored":{"from":5,"to":20000005}},"began":1800000000,"earlier":{"1":9},"#,
@@ -104,9 +153,34 @@ mod tests {
     }
 
     #[test]
+    fn optional_fields_are_read_and_written() {
+        for handover in [r#""none""#, r#"{"converted":{"revision":5}}"#, r#"{"renamed":{"revision":5,"last":"n"}}"#] {
+            let fields = format!(r#"false,"handover":{handover},"kubernetes":13436514500253700074,"peers":["pi2"]"#);
+            let json = FORMAT_1.replace("false", &fields);
+            let fixture = [json.as_bytes(), &crc32c(json.as_bytes()).to_be_bytes()].concat();
+            let lineage = Lineage::decode(&fixture).unwrap();
+            assert_eq!(lineage.kubernetes, Some(Fingerprint::of("abc")));
+            assert_eq!(lineage.encode(), fixture);
+        }
+    }
+
+    #[test]
     fn largest_record_fits_its_header() {
-        let earlier = (0..MAX_EARLIER as u64).map(|history| (u64::MAX - history, i64::MIN)).collect();
-        let origin = Origin::Reverted { revision: i64::MAX, left: "x".repeat(1024) };
-        assert!(Lineage { earlier, origin, ..serde_json::from_str(FORMAT_1).unwrap() }.encode().len() < 4087);
+        let file = BackupFile::new(&"x".repeat(1024), u64::MAX / 2, std::time::UNIX_EPOCH, i64::MIN, true);
+        let lineage = Lineage {
+            version: VERSION,
+            store: u64::MAX,
+            origin: Origin::Reverted { revision: i64::MAX, left: file.name.clone() },
+            began: u64::MAX,
+            earlier: (0..MAX_EARLIER as u64).map(|back| (file.history() - back, i64::MIN)).collect(),
+            continues: i64::MAX,
+            follows: u64::MAX,
+            is_scheduled: false,
+            is_empty: false,
+            handover: Some(Handover::Renamed { revision: i64::MAX, last: file.name }),
+            kubernetes: Some(Fingerprint(u64::MAX)),
+            peers: vec![file.member; MAX_PEERS],
+        };
+        assert!(lineage.encode().len() < 4087);
     }
 }

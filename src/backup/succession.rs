@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use super::changes::Chain;
 use super::ledger::Ledger;
-use super::lineage::{Lineage, MAX_EARLIER, Origin, VERSION};
-use super::names::{BackupFile, MAX_CLOCK_LAG_SECS, next_sequence, unix_secs};
+use super::lineage::{Fingerprint, Handover, Lineage, MAX_EARLIER, MAX_PEERS, Origin, VERSION};
+use super::names::{BackupFile, MAX_CLOCK_LAG_SECS, next_sequence, portable, unix_secs};
 use crate::host::MIN_VALID_UNIX_TIME;
 use crate::server::MAX_UNSYNCED;
 
@@ -19,13 +19,17 @@ pub struct Standing<'a> {
     /// For how long a write may stay unsynced, if the store has relaxed durability.
     pub relaxed: Option<Duration>,
     pub destination: &'a str,
+    /// The result of [`Ledger::last_before_rename`].
+    pub last_before_rename: Option<String>,
 }
 
 /// The facts about the state that is about to be backed up.
 pub struct NextState {
     pub revision: i64,
     pub is_empty: bool,
-    pub has_peers: bool,
+    /// The names of the other members. That of one which has never started is empty.
+    pub peers: Vec<String>,
+    pub kubernetes: Option<Fingerprint>,
     pub now: SystemTime,
     /// `--backup-interval`
     pub interval: Duration,
@@ -39,16 +43,21 @@ pub struct Succession {
     /// Those that this store continues, with their lineage.
     pub own: Vec<Chain>,
     pub others: Vec<Chain>,
+    last_before_rename: Option<String>,
 }
 
 impl Succession {
     /// Finds this store's chains among `all`. If the store lacks writes that they have, it gives them up in `ledger`. It then never
-    /// removes them, and begins a new history.
+    /// removes them, and begins a new history. So does a member that returns to an earlier name, so that no history has a hole.
     pub fn claim(ledger: &mut Ledger, all: Vec<Chain>, store: &Standing<'_>) -> Succession {
-        if let Some(origin) = reversion(ledger, &all, store) {
+        let is_renamed = store.last_before_rename.is_some();
+        let reverted = if is_renamed { None } else { reversion(ledger, &all, store) };
+        if is_renamed || reverted.is_some() {
             for chain in &all {
                 ledger.forget(&chain.full.name);
             }
+        }
+        if let Some(origin) = reverted {
             ledger.set_origin(origin);
             ledger.last = None;
         }
@@ -56,7 +65,7 @@ impl Succession {
         for chain in &mut own {
             chain.lineage = ledger.lineage(&chain.full).cloned();
         }
-        Succession { own, others }
+        Succession { own, others, last_before_rename: store.last_before_rename.clone() }
     }
 
     /// The revision to which the store has gone back, and the chain with the later writes, while the destination has that.
@@ -86,12 +95,14 @@ impl Succession {
         // Early chains may be thinned out, and their dates with them.
         let inherited = recorded.filter(|_| !is_scheduled).map_or(0, |lineage| lineage.follows);
         let follows = latest_date(preceding, now).max(inherited);
-        let history = recorded.cloned().unwrap_or_else(|| self.begin_history(ledger, state, now.max(follows)));
         let continues = ledger.skips.first().map_or(state.revision, |skip| skip.from);
-        (sequence, Lineage { continues, follows, is_scheduled, is_empty: state.is_empty, ..history })
+        let history = recorded.cloned().unwrap_or_else(|| self.begin_history(ledger, state, now.max(follows), continues));
+        let peers = state.peers.iter().filter(|name| !name.is_empty()).take(MAX_PEERS).map(|name| portable(name)).collect();
+        let NextState { is_empty, kubernetes, .. } = *state;
+        (sequence, Lineage { continues, follows, is_scheduled, is_empty, kubernetes, peers, ..history })
     }
 
-    fn begin_history(&self, ledger: &Ledger, state: &NextState, began: u64) -> Lineage {
+    fn begin_history(&self, ledger: &Ledger, state: &NextState, began: u64, continues: i64) -> Lineage {
         let mut earlier = BTreeMap::new();
         for chain in &self.others {
             let highest = earlier.entry(chain.full.history()).or_default();
@@ -101,8 +112,13 @@ impl Succession {
         let (origin, began) = match self.own.first() {
             Some(oldest) => (Origin::Unrecorded, unix_secs(oldest.full.time)),
             // Only a store that has just got its state. A cluster that began afresh may have overtaken the lost one since.
-            None if state.has_peers && ledger.last.is_none() => (Origin::Replicated { revision: state.revision }, began),
+            None if !state.peers.is_empty() && ledger.last.is_none() => (Origin::Replicated { revision: state.revision }, began),
             None => (ledger.origin(), began),
+        };
+        let handover = match (self.last_before_rename.clone(), ledger.converted_at) {
+            (Some(last), _) => Handover::Renamed { revision: continues, last },
+            (None, Some(revision)) if origin == Origin::Fresh => Handover::Converted { revision },
+            (None, _) => Handover::None,
         };
         Lineage {
             version: VERSION,
@@ -114,6 +130,9 @@ impl Succession {
             follows: 0,
             is_scheduled: true,
             is_empty: false,
+            handover: Some(handover),
+            kubernetes: None,
+            peers: Vec::new(),
         }
     }
 }

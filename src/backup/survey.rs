@@ -80,7 +80,9 @@ impl Surveyor {
         }
         ledger.update(|ledger| ledger.note_skips(&self.server.skips()));
         let reserve = self.prepare_directory(destination)?;
-        let all = self.list(transfer, ledger)?;
+        let fulls = destination.backups()?;
+        let last_before_rename = ledger.last_before_rename(&self.member, &destination.to_string(), &fulls);
+        let all = self.list(fulls, transfer, ledger)?;
         let mut revision = self.server.revision();
         if all.iter().any(|chain| ledger.has(&chain.full) && chain.highest_revision() > revision) {
             revision = transfer.watchdog.suspended(|| confirmed_revision(&self.server))?;
@@ -90,6 +92,7 @@ impl Surveyor {
             has_diverged: link.take_gone_back(),
             relaxed: self.relaxed,
             destination: &destination.to_string(),
+            last_before_rename,
         };
         self.has_claimed = true;
         let chains = ledger.update(|ledger| Succession::claim(ledger, all, &standing));
@@ -110,8 +113,7 @@ impl Surveyor {
     }
 
     /// The member's chains. Listing a log can take thousands of operations, so it is left out where no decision needs it.
-    fn list(&self, transfer: &Transfer, ledger: &Ledger) -> Result<Vec<Chain>, Fault> {
-        let mut fulls = transfer.destination.backups()?;
+    fn list(&self, mut fulls: Vec<BackupFile>, transfer: &Transfer, ledger: &Ledger) -> Result<Vec<Chain>, Fault> {
         fulls.retain(|backup| backup.is_of(&self.member));
         let newest_own = fulls.iter().rposition(|full| ledger.has(full));
         let mut chains = Vec::new();

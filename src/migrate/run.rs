@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use super::kine::History;
 use super::source::{Location, Reading, Source};
 use super::{Summary, space};
-use crate::backup::{Identities, Progress, Staging, new_cluster, scratch_dir};
+use crate::backup::{Identities, Ledger, Progress, Staging, new_cluster, scratch_dir};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
@@ -176,6 +176,7 @@ fn verify_and_commit(source: &Source, staging: Staging, origin: &[u8], progress:
         source.compare(&mut converted, progress)?;
         let identity = converted.identity;
         let stats = converted.stats;
+        Ledger::load(&staging.member).update(|ledger| ledger.converted_at = Some(stats.current));
         Outcome::Migrated { identity, revision: stats.current, keys: stats.keys, leases: converted.view.leases.len() }
     };
     let path = DataDir::of_member(&staging.member).migration_origin();

@@ -23,6 +23,7 @@ const MAX_REVISION_DIGITS: usize = 19;
 /// The largest Lease whose renewal counts as [`Cleanup`]. Those of Kubernetes's own components take under 1 kB.
 const MAX_LEASE_BYTES: usize = 4 << 10;
 const NODES: &[u8] = b"/registry/minions/";
+const SYSTEM_NAMESPACE: &[u8] = b"/registry/namespaces/kube-system";
 /// The directory in which k3s keeps its CAs, encrypted with its token.
 pub(crate) const BOOTSTRAP: &str = "/bootstrap/";
 /// The hexadecimal digits of the token's hash that name the key there.
@@ -90,6 +91,18 @@ struct NodeInfo {
     kubelet_version: String,
     #[prost(string, tag = "10")]
     architecture: String,
+}
+
+#[derive(Message)]
+struct Namespace {
+    #[prost(message, required, tag = "1")]
+    metadata: UidMetadata,
+}
+
+#[derive(Message)]
+struct UidMetadata {
+    #[prost(string, tag = "5")]
+    uid: String,
 }
 
 /// Any built-in object.
@@ -218,6 +231,14 @@ impl Bootstrap {
 /// The bootstrap data in `store`, if k3s uses the store.
 pub(super) fn stored_bootstrap(store: &Store) -> Result<Option<Bootstrap>, Fault> {
     max_under(store, BOOTSTRAP.as_bytes(), |row| Bootstrap::parse(row.key, row.value, row.mod_revision))
+}
+
+/// The UID of the namespace `kube-system`, which identifies a Kubernetes cluster for its whole life.
+pub(super) fn cluster_uid(store: &Store) -> Result<Option<String>, Fault> {
+    max_under(store, SYSTEM_NAMESPACE, |row| {
+        let uid = decode::<Namespace>(row.value)?.metadata.uid;
+        (row.key == SYSTEM_NAMESPACE && !uid.is_empty()).then_some(uid)
+    })
 }
 
 fn decode<M: Message + Default>(value: &[u8]) -> Option<M> {

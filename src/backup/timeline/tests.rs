@@ -95,14 +95,15 @@ impl World {
         let state = NextState {
             revision,
             is_empty: false,
-            has_peers: false,
+            peers: Vec::new(),
+            kubernetes: None,
             now: self.date(),
             interval: Duration::from_secs(INTERVAL),
             waited: Duration::from_secs(self.now - self.scheduled_at),
             random: self.random.next_u64(),
         };
         let ledger = &mut self.card.ledger;
-        let standing = Standing { revision, has_diverged: false, relaxed: None, destination: "usb" };
+        let standing = Standing { revision, has_diverged: false, relaxed: None, destination: "usb", last_before_rename: None };
         let mut claimed = Succession::claim(ledger, self.chains.clone(), &standing);
         let (sequence, lineage) = claimed.next(ledger, &state);
         let full = BackupFile::new("pi", sequence, state.now, revision, false);
@@ -382,8 +383,13 @@ fn lost_relaxed_writes_begin_no_history() {
         world.card = synced;
         world.skip();
         let Card { revision, ledger, .. } = &mut world.card;
-        let standing =
-            Standing { revision: *revision, has_diverged: false, relaxed: relaxed.map(Duration::from_secs), destination: "usb" };
+        let standing = Standing {
+            revision: *revision,
+            has_diverged: false,
+            relaxed: relaxed.map(Duration::from_secs),
+            destination: "usb",
+            last_before_rename: None,
+        };
         assert_eq!(
             Succession::claim(ledger, world.chains, &standing).abandoned(ledger).is_none(),
             is_continued,

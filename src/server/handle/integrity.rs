@@ -2,6 +2,7 @@
 
 use super::Handle;
 use crate::error::Fault;
+use crate::server::kubernetes::cluster_uid;
 use crate::server::repair_log::{RECENT_DAYS, is_recent};
 use crate::server::state::StateView;
 use crate::server::state::skip::Skip;
@@ -51,6 +52,11 @@ impl Handle {
     /// The jumps in revisions that this process has applied.
     pub(crate) fn skips(&self) -> Vec<Skip> {
         self.shared.state.skips()
+    }
+
+    /// The identity of the Kubernetes cluster that uses the store, if one does.
+    pub(crate) fn kubernetes_uid(&self) -> Result<Option<String>, Fault> {
+        cluster_uid(&self.shared.state.store).map_err(|fault| self.shared.on_read_fault(fault))
     }
 
     /// Summarises the repair log and the last comparison of hashes.
