@@ -49,9 +49,29 @@ pub fn compress<W: Write>(
     Ok(header(last).write(output, Compression::fast()))
 }
 
-/// The lineage in the first header, if that is intact and has one.
-pub fn lineage(backup: &mut dyn Read) -> Option<Lineage> {
-    Lineage::decode(find_subfield(GzDecoder::new(BufReader::new(backup)).header()?.extra()?, LINEAGE)?)
+/// The contents of a backup's headers.
+#[derive(Default)]
+pub struct Headers {
+    pub lineage: Option<Lineage>,
+    pub is_single_member: bool,
+    pub attachments: Attachments,
+}
+
+impl Headers {
+    /// Reads `backup` up to the start of its snapshot. Whatever is damaged counts as absent.
+    pub fn read(backup: &mut dyn Read) -> Headers {
+        let mut reader = GzipReader::new(BufReader::new(backup));
+        let Some(first) = reader.member.as_ref().and_then(GzDecoder::header) else { return Headers::default() };
+        let lineage = first.extra().and_then(|extra| Lineage::decode(find_subfield(extra, LINEAGE)?));
+        let is_single_member = first.comment() == Some(SINGLE_MEMBER);
+        // The snapshot's first byte follows the last header.
+        if reader.read_exact(&mut [0]).is_ok()
+            && let Some(last) = reader.member.take()
+        {
+            reader.collect_part(&last);
+        }
+        Headers { lineage, is_single_member, attachments: reader.attachments().unwrap_or_default() }
+    }
 }
 
 /// Whether the first header says that a member without peers wrote the backup.
@@ -80,12 +100,16 @@ impl<R: BufRead> GzipReader<R> {
         Attachments::decode(&self.encoded).map_err(|fault| Fault::new(format!("the attached files are unusable: {fault}")))
     }
 
-    fn next_member(&mut self, finished: GzDecoder<R>) -> io::Result<()> {
-        let part = finished.header().and_then(|header| find_subfield(header.extra()?, ATTACHMENTS));
+    fn collect_part(&mut self, member: &GzDecoder<R>) {
+        let part = member.header().and_then(|header| find_subfield(header.extra()?, ATTACHMENTS));
         // Beyond the limit, the omitted parts make the checksum fail.
         if let Some(part) = part.filter(|part| self.encoded.len() + part.len() <= MAX_ENCODED_BYTES) {
             self.encoded.extend_from_slice(part);
         }
+    }
+
+    fn next_member(&mut self, finished: GzDecoder<R>) -> io::Result<()> {
+        self.collect_part(&finished);
         let mut input = finished.into_inner();
         if !input.fill_buf()?.is_empty() {
             self.member = Some(GzDecoder::new(input));

@@ -92,6 +92,12 @@ impl StartupBackups for OwnBackups<'_> {
             }
             Answer::None(_) => return Err(unfit("there is no backup with this member's name".to_owned())),
         };
+        if let Some(later) = timeline.kinship().last_successor(choice.history) {
+            let newer = later.end().name;
+            return Err(unfit(format!(
+                "{newer} continues this member's backups: restore it, or move that history's backups away"
+            )));
+        }
         let (chain, _) = choice.replays[0];
         let newest = &chain.full;
         if newest.is_encrypted {

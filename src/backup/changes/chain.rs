@@ -13,7 +13,7 @@ use crate::backup::destination::Destination;
 use crate::backup::directory;
 use crate::backup::input::{Backup, OpenError, ReadOptions};
 use crate::backup::ledger::Mark;
-use crate::backup::lineage::Lineage;
+use crate::backup::lineage::{Fingerprint, Lineage};
 use crate::backup::names::{BackupFile, compact_time, parse_time};
 use crate::error::Fault;
 use crate::pending_file::PARTIAL_SUFFIX;
@@ -71,6 +71,10 @@ pub struct Chain {
     pub(in crate::backup) pieces: Vec<Piece>,
     /// `None` if the full backup has none, or if it has not been read.
     pub lineage: Option<Lineage>,
+    /// Of the k3s token that the full backup carries, if that has been read.
+    pub token: Option<Fingerprint>,
+    /// The full backup is known to come from a member with peers.
+    pub has_peers: bool,
 }
 
 /// The state of a full backup, or that at the end of a piece.
@@ -94,7 +98,7 @@ pub enum Stop {
 impl Chain {
     /// A chain whose log is not listed.
     pub fn of(full: BackupFile) -> Chain {
-        Chain { full, pieces: Vec::new(), lineage: None }
+        Chain { full, pieces: Vec::new(), lineage: None, token: None, has_peers: false }
     }
 
     /// Lists the log of `full`.

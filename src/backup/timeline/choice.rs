@@ -5,38 +5,12 @@ use std::time::SystemTime;
 
 use super::at::At;
 use super::dates::{Located, USUAL_MISS};
-use super::guess;
 use super::history::History;
+use super::kinship::{Kinship, are_peers, is_same_cluster, resumes};
+use super::scope::{Asker, Scope, Selection, is_clearly_newer, only, preferring};
 use crate::backup::changes::{Chain, Stop};
+use crate::backup::lineage::Lineage;
 use crate::backup::names::{BackupFile, describe_state, is_far_behind, unix_secs};
-use crate::config::Config;
-
-/// The operator's flags. The default selects the newest state.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Selection {
-    pub member: Option<String>,
-    pub history: Option<u64>,
-    pub at: Option<At>,
-}
-
-/// The knowledge of the board that asks. It can settle a question, but changes no other answer.
-#[derive(Default)]
-pub struct Asker {
-    /// The names of the members of its cluster.
-    pub members: Vec<String>,
-    /// A backup that its store has written, if that store needs a repair.
-    pub damaged: Option<BackupFile>,
-}
-
-impl Asker {
-    /// The board whose member has `config`.
-    pub fn of(config: &Config) -> Asker {
-        Asker {
-            members: config.initial_cluster.iter().map(|(name, _)| name).chain([&config.name]).cloned().collect(),
-            damaged: None,
-        }
-    }
-}
 
 /// The answer to a query.
 pub enum Answer<'t> {
@@ -50,10 +24,10 @@ pub enum Answer<'t> {
 /// One history's state, and the ways to reach it.
 pub struct Choice<'t> {
     pub history: History<'t>,
-    /// The one that reaches furthest comes first. The others stand in for it if it is damaged. Never empty.
+    /// The first reaches the state. The others stand in for it if it is damaged. Never empty.
     pub replays: Vec<(&'t Chain, Stop)>,
     pub at: Option<At>,
-    /// One sentence for each doubt about the dates.
+    /// One sentence for each doubt about the dates, and for newer backups that were passed over.
     pub warnings: Vec<String>,
 }
 
@@ -66,58 +40,204 @@ impl Choice<'_> {
 
     /// A phrase about the history's beginning, with a leading separator. It is empty if there is nothing to say.
     pub fn origin(&self) -> String {
-        let origin = self.history.lineage().and_then(|lineage| lineage.origin.describe());
+        let origin = self.history.lineage().and_then(Lineage::describe);
         origin.filter(|_| self.history.number() > 1).map(|origin| format!("; it {origin}")).unwrap_or_default()
-    }
-
-    fn rank(&mut self) {
-        self.replays.sort_by_cached_key(|(chain, stop)| Reverse((chain.end(*stop).revision, chain.full.sequence)));
     }
 }
 
 /// Chooses among `chains`, which are sorted by member and then oldest first.
 pub fn choose<'t>(chains: &'t [Chain], selection: &Selection, asker: &Asker, now: SystemTime) -> Answer<'t> {
-    let all: Vec<&[Chain]> = chains.chunk_by(|a, b| a.full.member == b.full.member).collect();
-    let (members, is_one_cluster) = scope(&all, selection, asker);
-    let mut options = Vec::new();
-    let mut is_ambiguous = !is_one_cluster;
-    let mut earliest = None;
-    for member in &members {
-        let mut histories = History::all(member);
-        histories.retain(|history| selection.history.is_none_or(|number| history.number() == number));
-        let candidates = candidates(&histories, selection.at, asker, now);
-        is_ambiguous |=
-            candidates.len() > 1 || selection.history.is_none() && candidates.iter().any(|history| history.is_mixed());
-        earliest = earliest.or(candidates.last().or(histories.first()).map(|history| history.oldest()));
-        options.extend(candidates.iter().rev().filter_map(|history| within(*history, &histories, selection.at, now)));
+    let query = Query { kinship: Kinship::of(chains), selection, asker, now };
+    let scope = Scope::of(&query.kinship, selection, asker);
+    let mut candidates = query.without_copies(query.candidates(&scope.histories));
+    candidates.sort_by_key(|history| (history.member(), Reverse(history.number())));
+    let options = Vec::from_iter(candidates.iter().filter_map(|history| query.within(*history, &scope.histories)));
+    if options.is_empty() {
+        return Answer::None(
+            query.explain_absence(candidates.first().or(scope.histories.iter().min_by_key(|history| history.began()))),
+        );
     }
-    if is_ambiguous && !options.is_empty() || contradict_each_other(&options) {
+    let is_mixed = selection.history.is_none() && candidates.iter().any(|history| history.is_mixed());
+    if scope.has_strangers || is_mixed || !query.have_same_writes(&candidates) || contradict_each_other(&options) {
         return Answer::Ambiguous(options);
     }
-    // The members of one cluster have had the same writes.
-    if let Some(At::Time(time)) = selection.at {
-        // Their clocks may differ, so of those that come near the time, the most cautious one counts.
-        let near = options.iter().map(Choice::end).filter(|end| unix_secs(end.time) + USUAL_MISS.as_secs() >= unix_secs(time));
-        let limit = near.map(|end| end.revision).min().unwrap_or(i64::MAX);
-        options.retain(|option| option.end().revision <= limit);
-    }
-    options.sort_by_cached_key(|option| Reverse(option.end().revision));
-    let mut options = options.into_iter();
-    if let Some(mut best) = options.next() {
-        best.replays.extend(options.flat_map(|option| option.replays));
-        best.rank();
-        return Answer::Chosen(best);
-    }
-    Answer::None(match earliest.zip(selection.at) {
-        Some((first, at)) => {
-            format!("no backup reaches back to {at}: the earliest state is {}", describe_state(first.revision, first.time))
+    let mut choice = query.merge(options);
+    choice.warnings.extend(query.describe_newer(&choice));
+    Answer::Chosen(choice)
+}
+
+/// The inputs of [`choose`].
+struct Query<'q, 't> {
+    kinship: Kinship<'t>,
+    selection: &'q Selection,
+    asker: &'q Asker,
+    now: SystemTime,
+}
+
+impl<'t> Query<'_, 't> {
+    /// Those of `histories` that could have the wanted state.
+    fn candidates(&self, histories: &[History<'t>]) -> Vec<History<'t>> {
+        // A successor under another name may be a rehearsal, so it does not displace the store that is still on this board.
+        let replaces = |earlier: History<'t>, later: History<'t>| {
+            self.kinship.succeeds(later, earlier) && (self.asker.names(later) || !self.asker.has_written(earlier))
+        };
+        let follows = |earlier: History<'t>, later: History<'t>| later.follows(earlier) || replaces(earlier, later);
+        match self.selection.at {
+            None => {
+                let current = self.last_of(histories, &replaces);
+                let damaged = current.iter().find(|history| self.asker.is_damaged && self.asker.has_written(**history));
+                only(&current, &|history| damaged.is_none_or(|own| *own == history || own.member() != history.member()))
+            }
+            Some(At::Time(time)) => self.last_of(&only(histories, &|history| self.locate(history, time).had_begun), &follows),
+            Some(At::Revision(revision)) => {
+                // A store that may still run has revisions beyond its backups, and a history's first backups may have expired.
+                let is_inherited = |history| {
+                    histories.iter().any(|earlier| resumes(history, *earlier) && revision <= earlier.highest_revision())
+                };
+                let begun = only(histories, &|history| history.first_revision() <= revision && !is_inherited(history));
+                let running = self.last_of(histories, &follows);
+                let spanning = only(&begun, &|history| revision <= history.highest_revision() || running.contains(&history));
+                if spanning.is_empty() { self.last_of(&begun, &replaces) } else { spanning }
+            }
         }
-        None if members.is_empty() && !all.is_empty() => {
-            let names = Vec::from_iter(all.iter().map(|member| member[0].full.member.as_str())).join(", ");
-            format!("there is no backup with this member's name: it has the backups of {names}")
+    }
+
+    /// Those of `histories` from which no steps lead to another of them. If wrong dates make the steps a circle, all remain.
+    fn last_of(&self, histories: &[History<'t>], is_step: &dyn Fn(History<'t>, History<'t>) -> bool) -> Vec<History<'t>> {
+        preferring(histories, &|history| {
+            let is_passed = histories.iter().rev().any(|later| is_step(history, *later));
+            !is_passed && !self.kinship.closure(vec![history], is_step)[1..].iter().any(|later| histories.contains(later))
+        })
+    }
+
+    /// Leaves out the copies of the asker's cluster that have run beside its store, on other boards.
+    fn without_copies(&self, candidates: Vec<History<'t>>) -> Vec<History<'t>> {
+        let Some(&own) = candidates.iter().find(|history| self.asker.has_written(**history)) else { return candidates };
+        only(&candidates, &|other| {
+            let is_of_cluster = other == own || self.asker.names(other) || are_peers(own, other);
+            is_of_cluster || self.kinship.succeeds(other, own) || !own.overlaps(other)
+        })
+    }
+
+    /// Whether all of `candidates`, which are sorted by member, are different members of one Raft cluster.
+    fn have_same_writes(&self, candidates: &[History<'t>]) -> bool {
+        let are_configured = |a, b| self.asker.names(a) && self.asker.names(b) && is_same_cluster(a, b) != Some(false);
+        let is_linked = |a, b| candidates.contains(&b) && (are_peers(a, b) || are_configured(a, b));
+        candidates.windows(2).all(|pair| pair[0].member() != pair[1].member())
+            && self.kinship.closure(vec![candidates[0]], &is_linked).len() == candidates.len()
+    }
+
+    /// Chooses among members that have had the same writes. The others' backups stand in for damaged ones.
+    fn merge(&self, mut options: Vec<Choice<'t>>) -> Choice<'t> {
+        if let Some(At::Time(time)) = self.selection.at {
+            // Their clocks may differ, so of those that come near the time, the most cautious one counts.
+            let near =
+                options.iter().map(Choice::end).filter(|end| unix_secs(end.time) + USUAL_MISS.as_secs() >= unix_secs(time));
+            let limit = near.map(|end| end.revision).min().unwrap_or(i64::MAX);
+            options.retain(|option| option.end().revision <= limit);
         }
-        None => "it has no such scheduled backup".to_owned(),
-    })
+        options.sort_by_cached_key(|option| Reverse(option.end().revision));
+        let newest = options[0].end();
+        let mut best = options.remove(options.iter().position(|option| self.prefers(&option.end(), &newest)).unwrap_or(0));
+        best.replays.extend(options.into_iter().flat_map(|option| option.replays));
+        rank(&mut best.replays[1..]);
+        best
+    }
+
+    /// Whether `end` is the asker's own, and new enough. A new card needs its own backup, because that carries the board's files.
+    fn prefers(&self, end: &BackupFile, newest: &BackupFile) -> bool {
+        let is_own = self.asker.name.as_ref().is_some_and(|name| end.is_of(name));
+        let may_lag = self.selection.at.is_none() && self.asker.peers.is_empty() && self.asker.written.is_none();
+        let is_recent = unix_secs(end.time).abs_diff(unix_secs(newest.time)) <= USUAL_MISS.as_secs();
+        is_own && (end.revision == newest.revision || may_lag && is_recent && !is_far_behind(end.revision, newest.revision))
+    }
+
+    /// A warning if the newest state is wanted, and another member of the cluster has saved a later one than `choice`.
+    fn describe_newer(&self, choice: &Choice<'t>) -> Option<String> {
+        if self.selection.at.is_some() || self.selection.history.is_some() {
+            return None;
+        }
+        let chosen = choice.end();
+        let others = only(&self.kinship.family(vec![choice.history]), &|other| {
+            let is_merged = choice.replays.iter().any(|(chain, _)| chain.full.is_in_history_of(other.oldest()));
+            other.member() != chosen.member && (is_merged || is_clearly_newer(other, choice.history))
+        });
+        let ends = others.into_iter().chain(self.kinship.last_successor(choice.history)).map(History::end);
+        let end = ends.filter(|end| end.revision > chosen.revision).max_by_key(|end| end.revision)?;
+        let member = &end.member;
+        let state = describe_state(end.revision, end.time);
+        Some(format!(
+            "the backups of {member} reach further, to {state}. To select them: --member {member} --history {}",
+            end.history()
+        ))
+    }
+
+    fn explain_absence(&self, earliest: Option<&History<'t>>) -> String {
+        let all = &self.kinship.all;
+        let is_unknown = |name: &String| !all.is_empty() && !all.iter().any(|history| history.is_of(name));
+        match earliest.map(|history| history.oldest()).zip(self.selection.at) {
+            Some((first, at)) => {
+                format!("no backup reaches back to {at}: the earliest state is {}", describe_state(first.revision, first.time))
+            }
+            None if self.selection.member.as_ref().is_some_and(is_unknown) => {
+                let mut names = Vec::from_iter(all.iter().map(|history| history.member()));
+                names.dedup();
+                format!("there is no backup with this member's name: it has the backups of {}", names.join(", "))
+            }
+            None => "it has no such scheduled backup".to_owned(),
+        }
+    }
+
+    fn locate(&self, history: History<'t>, time: SystemTime) -> Located {
+        Located::find(history, &self.kinship.predecessors(history), time, self.now)
+    }
+
+    /// The wanted state of `history`, unless its backups begin later. `all` are the histories in scope.
+    fn within(&self, history: History<'t>, all: &[History<'t>]) -> Option<Choice<'t>> {
+        let at = self.selection.at;
+        let mut warnings = Vec::new();
+        let mut replays: Vec<(&Chain, Stop)> = match at {
+            None => history.0.iter().map(|chain| (chain, Stop::End)).collect(),
+            Some(At::Revision(revision)) => history
+                .0
+                .iter()
+                .filter(|chain| chain.full.revision <= revision)
+                .map(|chain| (chain, Stop::Revision(revision)))
+                .collect(),
+            Some(at @ At::Time(time)) => {
+                if time > self.now {
+                    let now = At::Time(self.now);
+                    warnings.push(format!("{at} is in the future: it is now {now}. Check the time zone and the clock"));
+                }
+                warnings.extend(self.describe_wrong_clock(history, all, time));
+                let located = self.locate(history, time);
+                history.0.iter().filter_map(|chain| Some((chain, located.stop(chain)?))).collect()
+            }
+        };
+        rank(&mut replays);
+        (!replays.is_empty()).then_some(Choice { history, replays, at, warnings })
+    }
+
+    /// A warning if `history` or a later one has a state that is dated before `time`, but is not trusted.
+    fn describe_wrong_clock(&self, history: History<'t>, all: &[History<'t>], time: SystemTime) -> Option<String> {
+        let later = only(all, &|other| {
+            other.member() == history.member() && other.number() >= history.number() || self.kinship.succeeds(other, history)
+        });
+        let (other, state) = later.into_iter().rev().find_map(|other| Some((other, self.locate(other, time).doubtful?)))?;
+        let is_only_member = all.iter().all(|history| history.member() == other.member());
+        let member = if is_only_member { String::new() } else { format!("--member {} ", other.member()) };
+        Some(format!(
+            "a clock was wrong: {} follows a state with a later date, and is left out. To select it: {member}--history {} --at {}",
+            describe_state(state.revision, state.time),
+            other.number(),
+            state.revision
+        ))
+    }
+}
+
+/// Puts the replay that reaches furthest first.
+fn rank(replays: &mut [(&Chain, Stop)]) {
+    replays.sort_by_cached_key(|(chain, stop)| Reverse((chain.end(*stop).revision, chain.full.sequence)));
 }
 
 /// Whether one member has saved a much lower revision long after another, as in a cluster that was set up anew.
@@ -125,89 +245,4 @@ fn contradict_each_other(options: &[Choice<'_>]) -> bool {
     let ends = Vec::from_iter(options.iter().map(Choice::end));
     let is_later = |one: &BackupFile, other: &BackupFile| unix_secs(one.time) > unix_secs(other.time) + USUAL_MISS.as_secs();
     ends.iter().any(|one| ends.iter().any(|other| is_later(one, other) && is_far_behind(one.revision, other.revision)))
-}
-
-/// The members whose backups could be meant, and whether they are known to form one cluster.
-fn scope<'t>(all: &[&'t [Chain]], selection: &Selection, asker: &Asker) -> (Vec<&'t [Chain]>, bool) {
-    let names = if selection.member.is_some() { selection.member.as_slice() } else { &asker.members };
-    let is_named = |member: &&[Chain]| names.iter().any(|name| member[0].full.member == *name || member[0].full.is_of(name));
-    let (own, foreign): (Vec<&[Chain]>, Vec<&[Chain]>) = all.iter().copied().partition(is_named);
-    // A reinstalled board may have another host name.
-    let may_be_own = |other: &&[Chain]| own.iter().all(|own| guess::may_be_predecessor(other, own));
-    if selection.member.is_none() && foreign.iter().any(may_be_own) { (all.to_vec(), all.len() == 1) } else { (own, true) }
-}
-
-/// The histories of one member that could be meant, oldest first.
-fn candidates<'t>(histories: &[History<'t>], at: Option<At>, asker: &Asker, now: SystemTime) -> Vec<History<'t>> {
-    let used = preferring(histories.to_vec(), &|history| !history.is_blank());
-    let only = |all: &[History<'t>], is_kept: &dyn Fn(History<'t>) -> bool| {
-        Vec::from_iter(all.iter().copied().filter(|history| is_kept(*history)))
-    };
-    let is_last = |all: &[History<'t>], history| !all.iter().any(|later| later.follows(history));
-    let is_replaced = |all: &[History<'t>], history| all.iter().any(|later| later.replaces(history));
-    match at {
-        None => {
-            let is_damaged = |history: History<'_>| history.0.iter().any(|chain| Some(&chain.full) == asker.damaged.as_ref());
-            preferring(only(&used, &|history| !is_replaced(&used, history)), &is_damaged)
-        }
-        Some(At::Time(time)) => {
-            let had_begun = |history: History<'_>| {
-                let has_expired =
-                    !history.oldest().is_first() && history.lineage().is_some_and(|lineage| lineage.began < unix_secs(time));
-                has_expired || Located::find(history, time, now).is_reached()
-            };
-            let begun = only(&used, &had_begun);
-            only(&begun, &|history| is_last(&begun, history))
-        }
-        Some(At::Revision(revision)) => {
-            // A store that may still run has revisions beyond its backups, and a history's first backups may have expired.
-            let has_begun = |history: History<'_>| history.first_revision() <= revision;
-            let begun = only(&used, &has_begun);
-            let spanning = only(&begun, &|history| revision <= history.highest_revision() || is_last(&used, history));
-            if spanning.is_empty() { only(&begun, &|history| !is_replaced(&begun, history)) } else { spanning }
-        }
-    }
-}
-
-/// Keeps the preferred histories, if there are any.
-fn preferring<'t>(mut histories: Vec<History<'t>>, is_preferred: &dyn Fn(History<'t>) -> bool) -> Vec<History<'t>> {
-    if histories.iter().any(|history| is_preferred(*history)) {
-        histories.retain(|history| is_preferred(*history));
-    }
-    histories
-}
-
-/// The state of `history` at a moment, unless its backups begin later. `all` are the histories of its member.
-fn within<'t>(history: History<'t>, all: &[History<'t>], at: Option<At>, now: SystemTime) -> Option<Choice<'t>> {
-    let mut warnings = Vec::new();
-    let replays: Vec<(&Chain, Stop)> = match at {
-        None => history.0.iter().map(|chain| (chain, Stop::End)).collect(),
-        Some(At::Revision(revision)) => history
-            .0
-            .iter()
-            .filter(|chain| chain.full.revision <= revision)
-            .map(|chain| (chain, Stop::Revision(revision)))
-            .collect(),
-        Some(at @ At::Time(time)) => {
-            if time > now {
-                warnings.push(format!("{at} is in the future: it is now {}. Check the time zone and the clock", At::Time(now)));
-            }
-            let doubtful = all.iter().rev().take_while(|later| later.number() >= history.number());
-            if let Some((other, state)) =
-                doubtful.filter_map(|other| Some((other, Located::find(*other, time, now).doubtful?))).next()
-            {
-                warnings.push(format!(
-                    "a clock was wrong: {} follows a state with a later date, and is left out. To select it: --history {} --at {}",
-                    describe_state(state.revision, state.time),
-                    other.number(),
-                    state.revision
-                ));
-            }
-            let located = Located::find(history, time, now);
-            history.0.iter().filter_map(|chain| Some((chain, located.stop(chain)?))).collect()
-        }
-    };
-    let mut choice = Choice { history, replays, at, warnings };
-    choice.rank();
-    Some(choice).filter(|choice| !choice.replays.is_empty())
 }

@@ -24,16 +24,22 @@ pub struct Located {
     last: Option<Position>,
     /// The last state after that one whose date precedes the time, but is not trusted.
     pub doubtful: Option<SavedState>,
+    /// The history has a state from before the time, or had one that has expired.
+    pub had_begun: bool,
 }
 
 impl Located {
-    /// Finds `time` in `history`. `now` is the reader's clock.
-    pub fn find(history: History<'_>, time: SystemTime, now: SystemTime) -> Located {
+    /// Finds `time` in `history`. `now` is the reader's clock. `predecessors` ended before it began, under other names.
+    pub fn find(history: History<'_>, predecessors: &[History<'_>], time: SystemTime, now: SystemTime) -> Located {
         let horizon = unix_secs(time.max(now)) + MAX_CLOCK_LAG_SECS;
         let mut states = Vec::from_iter(history.0.iter().flat_map(|chain| chain.states().map(move |state| (chain, state))));
         states.sort_unstable_by_key(|(chain, state)| position(chain, state));
-        let mut located = Located::default();
-        let mut latest = MIN_VALID_UNIX_TIME.as_secs();
+        let earlier =
+            predecessors.iter().flat_map(|earlier| earlier.0).flat_map(Chain::states).map(|state| unix_secs(state.time));
+        let mut latest = earlier.filter(|date| *date <= horizon).fold(MIN_VALID_UNIX_TIME.as_secs(), u64::max);
+        let has_expired = !history.oldest().is_first() && history.lineage().is_some();
+        let mut located =
+            Located { had_begun: has_expired && history.began().max(latest) < unix_secs(time), ..Located::default() };
         for (chain, state) in states {
             let date = unix_secs(state.time);
             let follows = chain.lineage.as_ref().map(|lineage| lineage.follows);
@@ -43,18 +49,13 @@ impl Located {
                 continue;
             }
             if date + ROUNDING_SECS >= latest {
-                located = Located { last: Some(position(chain, &state)), doubtful: None };
+                located = Located { last: Some(position(chain, &state)), doubtful: None, had_begun: true };
             } else if date >= MIN_VALID_UNIX_TIME.as_secs() && Some(state.revision) > located.last.map(|(revision, ..)| revision)
             {
                 located.doubtful = Some(state);
             }
         }
         located
-    }
-
-    /// Whether the history has a state from before the time.
-    pub fn is_reached(&self) -> bool {
-        self.last.is_some()
     }
 
     /// Where a replay of `chain` must end. `None` if the chain begins too late.

@@ -1,23 +1,67 @@
 //! The chains that one store has written, and their relation to those of the member's other stores.
 
 use super::guess;
-use crate::backup::changes::Chain;
-use crate::backup::lineage::{Lineage, Origin};
-use crate::backup::names::BackupFile;
+use crate::backup::changes::{Chain, Stop};
+use crate::backup::lineage::{Handover, Lineage, Origin};
+use crate::backup::names::{BackupFile, unix_secs};
 
 /// At least one chain, oldest first.
 #[derive(Clone, Copy)]
 pub struct History<'t>(pub &'t [Chain]);
 
+impl PartialEq for History<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self.0, other.0)
+    }
+}
+
 impl<'t> History<'t> {
-    /// Divides one member's chains, which are oldest first.
+    /// Divides chains that are sorted by member and then oldest first.
     pub fn all(chains: &'t [Chain]) -> Vec<History<'t>> {
-        chains.chunk_by(|a, b| a.full.history() == b.full.history()).map(History).collect()
+        chains.chunk_by(|a, b| a.full.is_in_history_of(&b.full)).map(History).collect()
     }
 
     /// The oldest full backup that remains.
     pub fn oldest(self) -> &'t BackupFile {
         &self.0[0].full
+    }
+
+    /// The last full backup, with the revision and the time at which its log ends.
+    pub fn end(self) -> BackupFile {
+        self.0[self.0.len() - 1].end(Stop::End)
+    }
+
+    /// The Unix time of the first backup, as far as that is known.
+    pub fn began(self) -> u64 {
+        self.lineage().map_or(unix_secs(self.oldest().time), |lineage| lineage.began)
+    }
+
+    /// The Unix time of the last saved state.
+    pub fn ended(self) -> u64 {
+        unix_secs(self.end().time)
+    }
+
+    /// Whether both stores ran at once, by their dates.
+    pub fn overlaps(self, other: History<'_>) -> bool {
+        other.began() < self.ended() && self.began() < other.ended()
+    }
+
+    /// The member's name as the file names have it.
+    pub fn member(self) -> &'t str {
+        &self.oldest().member
+    }
+
+    /// Whether `name` is the member's, as its configuration or a file name has it.
+    pub fn is_of(self, name: &str) -> bool {
+        self.member() == name || self.oldest().is_of(name)
+    }
+
+    pub fn origin(self) -> Option<&'t Origin> {
+        self.lineage().map(|lineage| &lineage.origin)
+    }
+
+    pub fn handover(self) -> Option<&'t Handover> {
+        self.lineage()?.handover.as_ref()
     }
 
     pub fn number(self) -> u64 {
@@ -26,7 +70,13 @@ impl<'t> History<'t> {
 
     /// The revision at which the store began, as far as that is known. Its backups from then may have expired.
     pub fn first_revision(self) -> i64 {
-        match self.lineage().map(|lineage| &lineage.origin).filter(|_| !self.oldest().is_first()) {
+        if self.oldest().is_first() {
+            return self.oldest().revision;
+        }
+        if let Some(Handover::Converted { revision } | Handover::Renamed { revision, .. }) = self.handover() {
+            return *revision;
+        }
+        match self.origin() {
             Some(Origin::Fresh) => 1,
             Some(Origin::Restored { to: revision, .. } | Origin::Replicated { revision } | Origin::Reverted { revision, .. }) => {
                 *revision
@@ -61,9 +111,10 @@ impl<'t> History<'t> {
         self.0.iter().all(|chain| chain.lineage.as_ref().is_some_and(is_blank) && chain.highest_revision() == chain.full.revision)
     }
 
-    /// Whether `earlier` had saved its last state when this history began. Otherwise both stores ran at once.
+    /// Whether `earlier` is the same member's, and had saved its last state when this history began.
     pub fn follows(self, earlier: History<'_>) -> bool {
-        self.number() > earlier.number()
+        self.member() == earlier.member()
+            && self.number() > earlier.number()
             && match self.recorded() {
                 Some(lineage) => {
                     self.is_same_store(earlier) || lineage.earlier.get(&earlier.number()) >= Some(&earlier.highest_revision())

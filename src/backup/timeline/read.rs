@@ -4,18 +4,22 @@ use std::io::{BufReader, Read};
 use std::time::{Duration, SystemTime};
 
 use super::at::At;
-use super::choice::{Answer, Asker, Choice, Selection, choose};
+use super::choice::{Answer, Choice, choose};
 use super::dates::USUAL_MISS;
 use super::guess::ROUNDING_SECS;
+use super::kinship::Kinship;
+use super::scope::{Asker, Selection};
+use crate::backup::Progress;
+use crate::backup::attachments::Attachments;
 use crate::backup::changes::{Chain, Replayed, open_full};
 use crate::backup::destination::Destination;
 use crate::backup::encryption::{self, Identities};
+use crate::backup::gzip::Headers;
 use crate::backup::input::{OpenError, ReadOptions, WatchedReader};
-use crate::backup::lineage::Lineage;
+use crate::backup::lineage::Fingerprint;
 use crate::backup::names::{BackupFile, describe_state};
 use crate::backup::prefetch::prefetch;
 use crate::backup::unpack::read_head;
-use crate::backup::{Progress, gzip};
 use crate::error::Fault;
 use crate::host;
 use crate::time_text::span_with_min_count;
@@ -36,18 +40,25 @@ pub struct Opened<'t> {
 }
 
 impl Timeline {
-    /// Lists the chains of `member`, or of all members. The others' logs are not listed.
+    /// Lists the chains of all members. If `member` is given, a failure to read another one's is no error.
     pub fn list(destination: &Destination, member: Option<&str>, identities: &Identities) -> Result<Timeline, Fault> {
         let is_wanted = |full: &BackupFile| member.is_none_or(|name| full.member == name || full.is_of(name));
-        let list = |full: &BackupFile| if is_wanted(full) { Chain::list(destination, full) } else { Ok(Chain::of(full.clone())) };
+        let list = |full: &BackupFile| match Chain::list(destination, full) {
+            Err(_) if !is_wanted(full) => Ok(Chain::of(full.clone())),
+            listed => listed,
+        };
         let mut chains = prefetch(destination, &destination.backups()?, &list, |chains| chains.collect::<Result<Vec<_>, _>>())?;
-        for member in chains.chunk_by_mut(|a, b| a.full.member == b.full.member).filter(|member| is_wanted(&member[0].full)) {
+        for member in chains.chunk_by_mut(|a, b| a.full.member == b.full.member) {
             for (newer, chain) in member.iter_mut().rev().enumerate() {
-                chain.lineage = match read_lineage(destination, &chain.full, identities) {
+                let headers = match read_headers(destination, &chain.full, identities) {
                     // A failed download may pass, and the answer depends on this record. Older backups may be in an archive.
-                    Err(fault) if newer == 0 && destination.is_remote() => return Err(fault),
+                    Err(fault) if newer == 0 && destination.is_remote() && is_wanted(&chain.full) => return Err(fault),
                     read => read.unwrap_or_default(),
                 };
+                chain.token = k3s_token(&headers.attachments);
+                // Early releases did not mark a single member.
+                chain.has_peers = headers.lineage.is_some() && !headers.is_single_member;
+                chain.lineage = headers.lineage;
             }
         }
         Ok(Timeline { destination: destination.clone(), chains })
@@ -57,6 +68,11 @@ impl Timeline {
     pub fn only(&self, name: &str) -> Option<Timeline> {
         let chain = self.chains.iter().find(|chain| chain.full.name == name)?;
         Some(Timeline { destination: self.destination.clone(), chains: vec![chain.clone()] })
+    }
+
+    /// The relations between the histories.
+    pub fn kinship(&self) -> Kinship<'_> {
+        Kinship::of(&self.chains)
     }
 
     /// Answers by this machine's clock.
@@ -97,7 +113,7 @@ impl Timeline {
         // Chains overlap, so an older one may get past a damaged piece.
         for &(chain, stop) in &choice.replays {
             let reached = opened.state.as_ref().map_or(0, |(_, best)| best.revision);
-            if reached >= chain.end(stop).revision {
+            if reached >= chain.end(stop).revision.min(choice.end().revision) {
                 break;
             }
             let full = open_full(&self.destination, &chain.full, options, progress);
@@ -137,14 +153,20 @@ fn unusual_miss(at: At, chain: &Chain, reached: Option<SystemTime>) -> Option<St
         .then(|| format!("the nearest saved state is {span} older than requested{cause}. Any writes in that time are left out"))
 }
 
-/// A backup that is damaged, or encrypted to another key, has no lineage.
-fn read_lineage(destination: &Destination, full: &BackupFile, identities: &Identities) -> Result<Option<Lineage>, Fault> {
+/// Only a token in its long form identifies a cluster: it has the hash of the CA, whereas a password may be reused.
+fn k3s_token(attachments: &Attachments) -> Option<Fingerprint> {
+    let token = attachments.iter().find(|file| file.path().ends_with("server/token") && file.contents().starts_with(b"K10"))?;
+    Some(Fingerprint::of(token.contents().trim_ascii()))
+}
+
+/// The result is empty for a backup that is damaged, or encrypted to another key.
+fn read_headers(destination: &Destination, full: &BackupFile, identities: &Identities) -> Result<Headers, Fault> {
     let mut file = WatchedReader { reader: &mut destination.open(&full.name)?, failure: None };
     let head = read_head(&mut file).unwrap_or_default();
     let mut source = head.as_slice().chain(&mut file as &mut dyn Read);
-    let lineage = match head.starts_with(encryption::MAGIC) {
-        true => identities.decrypt(&head, BufReader::new(source)).ok().and_then(|mut plaintext| gzip::lineage(&mut plaintext)),
-        false => gzip::lineage(&mut source),
+    let headers = match head.starts_with(encryption::MAGIC) {
+        true => identities.decrypt(&head, BufReader::new(source)).map(|mut plain| Headers::read(&mut plain)).unwrap_or_default(),
+        false => Headers::read(&mut source),
     };
-    file.failure.map_or(Ok(lineage), |fault| Err(Fault::new(format!("cannot read {}: {fault}", destination.locate(&full.name)))))
+    file.failure.map_or(Ok(headers), |fault| Err(Fault::new(format!("cannot read {}: {fault}", destination.locate(&full.name)))))
 }

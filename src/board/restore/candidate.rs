@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::arguments::RestoreArgs;
-use super::histories::{Found, Histories, is_related};
+use super::histories::{Found, Histories, related_chains};
 use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
@@ -80,7 +80,7 @@ impl Candidate {
     }
 
     fn newest(histories: Histories<'_>, request: &RestoreArgs, service: &Service) -> Result<Option<Candidate>> {
-        let Timeline { destination, chains } = histories.timeline;
+        let destination = &histories.timeline.destination;
         let candidate = match histories.search(request)? {
             Found::Backup(file, checked) => {
                 let location = destination.locate(&file.name);
@@ -98,7 +98,7 @@ impl Candidate {
             return Ok(None);
         };
         let chosen = candidate.file.as_ref();
-        candidate.listed = chains.iter().filter(|chain| is_related(&chain.full, chosen, &service.config)).map(dated).collect();
+        candidate.listed = related_chains(histories.timeline, chosen, &service.config).into_iter().map(dated).collect();
         candidate.lines.extend(histories.alternatives(chosen, request));
         Ok(Some(candidate))
     }
@@ -129,10 +129,8 @@ impl Candidate {
         let mut candidate =
             Candidate { file: entry.cloned(), ..Candidate::of_backup(Checked { time, ..checked }, &location, at) };
         // Any neighbour may be from this board under another name, but a stranger must not push the revision past the limit.
-        let counts = |chain: &&Chain| {
-            is_related(&chain.full, entry, &service.config) || chain.highest_revision() < REVISION_LIMIT_32_BIT / 2
-        };
-        candidate.listed = chains.iter().filter(counts).map(dated).collect();
+        let neighbours = chains.iter().filter(|chain| chain.highest_revision() < REVISION_LIMIT_32_BIT / 2);
+        candidate.listed = neighbours.chain(related_chains(timeline, entry, &service.config)).map(dated).collect();
         if let Some(end) = chain.map(|chain| chain.end(Stop::End).revision).filter(|end| at.is_none() && *end > revision) {
             candidate.lines.push(format!("Note: this backup's log has later writes. To restore them too, add --at {end}"));
         }

@@ -7,7 +7,7 @@ use super::choice::{Incumbent, Newer};
 use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
-use crate::backup::{Answer, Asker, BackupFile, Choice, Ledger, Origin, Timeline};
+use crate::backup::{Answer, Asker, BackupFile, Chain, Choice, Ledger, Origin, Timeline};
 use crate::config::Config;
 use crate::terminal::{Result, choose, failure, label};
 
@@ -58,9 +58,7 @@ impl Histories<'_> {
     pub fn alternatives(self, chosen: Option<&BackupFile>, request: &RestoreArgs) -> Vec<String> {
         let mut seen = BTreeSet::from_iter(chosen.map(|file| (&file.member, file.history())));
         let mut lines = Vec::new();
-        for file in
-            self.timeline.chains.iter().rev().map(|chain| &chain.full).filter(|file| is_related(file, chosen, self.config))
-        {
+        for file in related_chains(self.timeline, chosen, self.config).into_iter().rev().map(|chain| &chain.full) {
             let request = selecting(file, request);
             if seen.insert((&file.member, file.history()))
                 && let Answer::Chosen(choice) = self.timeline.choose(&request.to_selection(), &Asker::default())
@@ -79,8 +77,8 @@ impl Histories<'_> {
     pub fn asker(self) -> Asker {
         let needs_repair =
             !matches!(self.present, Present::Intact(_)) && !matches!(self.ledger.origin(), Origin::Reverted { .. });
-        let own = self.timeline.chains.iter().map(|chain| &chain.full).rfind(|file| self.ledger.has(file));
-        Asker { damaged: if needs_repair { own.cloned() } else { None }, ..Asker::of(self.config) }
+        let written = self.ledger.last_among(self.timeline.chains.iter().map(|chain| &chain.full)).cloned();
+        Asker { written, is_damaged: needs_repair, ..Asker::of(self.config, self.ledger) }
     }
 
     /// Whether the present store wrote the last backup of the history.
@@ -163,14 +161,14 @@ impl Histories<'_> {
     }
 }
 
-/// Whether `file` is of this board's cluster, or of the member whose backup is `chosen`.
-pub fn is_related(file: &BackupFile, chosen: Option<&BackupFile>, config: &Config) -> bool {
-    is_own(file, config) || chosen.is_some_and(|chosen| chosen.member == file.member)
+/// The chains of this board's cluster, and of the one whose backup is `chosen`, under any name.
+pub fn related_chains<'t>(timeline: &'t Timeline, chosen: Option<&BackupFile>, config: &Config) -> Vec<&'t Chain> {
+    timeline.kinship().related_chains(&|file| is_own(file, config) || chosen.is_some_and(|chosen| chosen.member == file.member))
 }
 
 /// Whether a member of this board's cluster wrote `file`.
 fn is_own(file: &BackupFile, config: &Config) -> bool {
-    Asker::of(config).members.iter().any(|name| file.is_of(name))
+    file.is_of(&config.name) || config.initial_cluster.iter().any(|(name, _)| file.is_of(name))
 }
 
 fn found(opened: Option<(BackupFile, Checked)>) -> Found {

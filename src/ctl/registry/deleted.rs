@@ -9,7 +9,7 @@ use super::decode::decode;
 use super::names::Name;
 use super::source::Keys;
 use super::vanished::{Objects, Row};
-use crate::backup::{self, Answer, At, Chain, OpenError, Selection, Timeline, format_time};
+use crate::backup::{self, Answer, At, Chain, Course, OpenError, Selection, Timeline, format_time};
 use crate::ctl::Exit;
 use crate::ctl::flags::CommandLine;
 use crate::ctl::format::Listing;
@@ -58,22 +58,28 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     listing.show(&mut out)
 }
 
-/// The chains of the running history from `since` on, and its revision at that moment.
-fn span<'t>(timeline: &'t Timeline, named: &Named, since: At) -> Result<(&'t [Chain], i64), Exit> {
+/// The chains of the running cluster from `since` on, and its revision at that moment.
+fn span<'t>(timeline: &'t Timeline, named: &Named, since: At) -> Result<(Vec<&'t Chain>, i64), Exit> {
     let now = Selection { at: Some(At::Time(system_time() + Duration::from_secs(2))), ..named.selection.clone() };
     let running =
         timeline.choose_or_refuse(&named.selection, &named.asker).or_else(|_| timeline.choose_or_refuse(&now, &named.asker));
-    let history = running.map_err(|fault| Exit::error(format!("cannot read {}: {fault}", timeline.destination)))?.history;
-    let oldest = history.oldest();
-    let then = Selection { member: Some(oldest.member.clone()), history: Some(history.number()), at: Some(since) };
-    let Answer::Chosen(start) = timeline.choose(&then, &named.asker) else {
+    let running = running.map_err(|fault| Exit::error(format!("cannot read {}: {fault}", timeline.destination)))?;
+    let Course { histories, mut chains } = Course::to(&running, &named.selection, &timeline.kinship());
+    let starts = histories.iter().filter_map(|history| {
+        let then = Selection { member: Some(history.member().to_owned()), history: Some(history.number()), at: Some(since) };
+        if let Answer::Chosen(start) = timeline.choose(&then, &named.asker) { Some(start) } else { None }
+    });
+    let Some(start) = starts.max_by_key(|start| start.end().revision) else {
+        let oldest = &chains[0].full;
         let time = oldest.time.map_or("an unknown time".into(), format_time);
-        eprintln_lossy!("The backups of history {} reach back only to {time}.", history.number());
-        return Ok((history.0, 0));
+        eprintln_lossy!("The backups of history {} reach back only to {time}.", oldest.history());
+        return Ok((chains, 0));
     };
     print_warnings(&start.warnings);
-    let start = start.end();
-    Ok((&history.0[history.0.partition_point(|chain| chain.full.sequence < start.sequence)..], start.revision))
+    let revision = start.end().revision;
+    let base = chains.iter().rposition(|chain| chain.full.revision <= revision).unwrap_or(0);
+    let first = chains[..base].iter().position(|chain| chain.highest_revision() > revision).unwrap_or(base);
+    Ok((chains.split_off(first), revision))
 }
 
 /// Adds a chain unless it is damaged, and returns the revision that the objects have `reached` then.

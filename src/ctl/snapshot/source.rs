@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use super::print_warnings;
 use crate::backup::{
-    Asker, At, Backup, Destination, HashCheck, Identities, Progress, ReadOptions, RestoreOptions, Restored, Selection, Source,
-    restore_opened, scratch_dir,
+    Asker, At, Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, RestoreOptions, Restored, Selection,
+    Source, restore_opened, scratch_dir,
 };
 use crate::board::backup::readable_destination;
 use crate::board::machine::service::Service;
@@ -116,7 +116,7 @@ fn service_backups(line: &CommandLine) -> Result<(Destination, Asker), Exit> {
         return Err(unknown("that needs sudo"));
     }
     let service = Service::inspect().map_err(|exit| unknown(&exit.to_string()))?;
-    Ok((readable_destination(&service), Asker::of(&service.config)))
+    Ok((readable_destination(&service), Asker::of(&service.config, &Ledger::load(&service.config.dirs().member))))
 }
 
 /// The variables of this process, of which a URL needs `AWS_*`.

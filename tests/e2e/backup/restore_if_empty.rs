@@ -187,3 +187,17 @@ fn system_full_disk_leaves_no_partial_store() {
     server.restart();
     assert_eq!(keys(&server), expected);
 }
+
+#[test]
+fn backups_that_continue_under_another_name_are_not_passed_over() {
+    let backups = TempDir::new().unwrap();
+    let mut server = builder(backups.path()).prepare();
+    for name in ["m1", "renamed"] {
+        server.add_flag(format!("--name={name}"));
+        server.restart();
+        server.client().call(&put(name, "1"));
+        request(&server).unwrap();
+        server.terminate();
+    }
+    assert_waits(&mut builder(backups.path()).flag(FLAG).prepare(), "continues this member's backups");
+}

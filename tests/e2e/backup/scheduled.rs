@@ -230,6 +230,34 @@ fn old_image_of_the_card_keeps_the_later_backups() {
 }
 
 #[test]
+fn second_conversion_continues_the_backups_of_the_same_kubernetes() {
+    // A Namespace with nothing but a UID of one byte.
+    let namespace = |uid: u8| put("/registry/namespaces/kube-system", [&b"k8s\0\x12\x05\x0a\x03\x2a\x01"[..], &[uid]].concat());
+    for (uid, is_continued) in [(b'a', true), (b'b', false)] {
+        let dir = TempDir::new().unwrap();
+        let mut first = prepare(dir.path());
+        start_on_request(&mut first);
+        first.client().call(&namespace(b'a'));
+        request(&first).unwrap();
+        first.client().call(&namespace(uid));
+        let snapshot = Snapshot::unwritten();
+        bramble(&["snapshot", "save", &snapshot.path, "--endpoints", &first.url()]).success();
+        first.terminate();
+
+        let mut second = prepare(dir.path());
+        bramble(&[&["migrate", "--from", &snapshot.path], &second.restore_flags()[..]].concat()).success();
+        start_on_request(&mut second);
+        take_backups(&second, 1);
+        let output = bramble(&["snapshot", "status", text(dir.path()), "-w", "json"]);
+        if is_continued {
+            assert!(output.success().contains(r#""revision":4"#));
+        } else {
+            output.failure(1, "it was converted at revision 3");
+        }
+    }
+}
+
+#[test]
 fn new_settings_cause_a_backup_at_startup() {
     let dir = TempDir::new().unwrap();
     let disk = TempDir::new().unwrap();

@@ -23,6 +23,23 @@ fn system_new_card_is_one_command() {
 }
 
 #[test]
+fn system_second_new_card_gets_the_writes_made_under_another_name() {
+    let Some(board) = Board::boot() else { return };
+    board.run_k3s("old");
+    board.ok("bramble backup /mnt/usb");
+    for key in ["first", "second"] {
+        let keys = board.keys();
+        board.ok("echo ETCD_NAME=raspberrypi >/etc/default/bramble");
+        board.reinstall();
+        board.ok("bramble restore /mnt/usb --yes; : >/etc/default/bramble");
+        assert_eq!(board.keys(), keys);
+        assert!(board.reboot());
+        board.ok(&format!("bramble put {key} 1; bramble backup"));
+        board.prints("bramble snapshot files /mnt/usb", &[TOKEN]);
+    }
+}
+
+#[test]
 fn system_restore_after_a_refill_asks_which_history() {
     let Some(board) = Board::boot() else { return };
     board.run_k3s("old");

@@ -90,3 +90,25 @@ fn deletion_after_the_last_backup_is_found_without_a_log() {
     let listing = bramble(&["registry", "deleted", "--backup", text(dir.path()), "--endpoints", &server.url()]);
     assert_eq!(rows(&listing), ["secrets/shop/a 15"]);
 }
+
+#[test]
+fn deletion_before_a_rename_is_found() {
+    let dir = TempDir::new().unwrap();
+    let mut server = start(dir.path(), &[]);
+    fill(&server);
+    server.client().call(&delete("/registry/pods/shop2/a"));
+    put_and_wait(&server, "later");
+    server.client().call(&compact(17));
+    for name in ["renamed", "m1"] {
+        server.terminate();
+        server.add_flag(format!("--name={name}"));
+        server.restart();
+        request(&server).unwrap();
+        put_and_wait(&server, name);
+        let place = text(dir.path());
+        assert_eq!(rows(&bramble(&["registry", "deleted", "--backup", place])), ["pods/shop2/a 15"]);
+        assert_eq!(kinds(&bramble(&["registry", "get", "pod", "shop2/a", "--export", "--at=15", "--backup", place])), "Pod");
+        assert!(keys(&restore(place, &[]).0).contains(name));
+    }
+    assert!(restore(text(dir.path()), &["--member=renamed"]).1.contains("--member m1 --history 2"));
+}

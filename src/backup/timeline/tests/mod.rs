@@ -1,12 +1,14 @@
 //! Drives the writer's and the readers' decisions through seeded lives of a board, beside a model that knows the truth.
 
+mod names;
+
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::choice::choose;
 use super::{Answer, Asker, At, Selection};
 use crate::backup::changes::{Chain, Piece};
 use crate::backup::ledger::{Ledger, Mark, Written};
-use crate::backup::lineage::Origin;
+use crate::backup::lineage::{Fingerprint, Origin};
 use crate::backup::names::BackupFile;
 use crate::backup::retention;
 use crate::backup::succession::{NextState, Standing, Succession};
@@ -48,6 +50,9 @@ struct World {
     now: u64,
     /// The board's date, while its clock is wrong.
     wrong_date: Option<u64>,
+    name: &'static str,
+    peers: Vec<String>,
+    kubernetes: Option<Fingerprint>,
     card: Card,
     image: Option<Card>,
     lines: usize,
@@ -61,11 +66,19 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> World {
+        World::of(seed, "pi", None)
+    }
+
+    /// A board called `name`, which has taken one backup of the Kubernetes cluster `uid`.
+    fn of(seed: u64, name: &'static str, uid: Option<&str>) -> World {
         let card = Card { revision: 2, ledger: Ledger::default(), line: 0 };
         let mut world = World {
             random: SimRandom::new(seed),
             now: START,
             wrong_date: None,
+            name,
+            peers: Vec::new(),
+            kubernetes: uid.map(Fingerprint::of),
             card,
             image: None,
             lines: 0,
@@ -83,8 +96,12 @@ impl World {
         time(self.wrong_date.unwrap_or(self.now))
     }
 
+    fn last_chain(&mut self) -> &mut Chain {
+        self.chains.iter_mut().rfind(|chain| chain.full.is_of(self.name)).unwrap()
+    }
+
     fn record(&mut self) {
-        let chain = self.chains.last().unwrap().full.name.clone();
+        let chain = self.last_chain().full.name.clone();
         let Card { revision, line, .. } = self.card;
         self.saved.push(Saved { chain, revision, line, time: self.now, is_clock_right: self.wrong_date.is_none() });
     }
@@ -95,18 +112,21 @@ impl World {
         let state = NextState {
             revision,
             is_empty: false,
-            peers: Vec::new(),
-            kubernetes: None,
+            peers: self.peers.clone(),
+            kubernetes: self.kubernetes,
             now: self.date(),
             interval: Duration::from_secs(INTERVAL),
             waited: Duration::from_secs(self.now - self.scheduled_at),
             random: self.random.next_u64(),
         };
         let ledger = &mut self.card.ledger;
-        let standing = Standing { revision, has_diverged: false, relaxed: None, destination: "usb", last_before_rename: None };
-        let mut claimed = Succession::claim(ledger, self.chains.clone(), &standing);
+        let fulls = Vec::from_iter(self.chains.iter().map(|chain| chain.full.clone()));
+        let last_before_rename = ledger.last_before_rename(self.name, "usb", &fulls);
+        let standing = Standing { revision, has_diverged: false, relaxed: None, destination: "usb", last_before_rename };
+        let named = self.chains.iter().filter(|chain| chain.full.is_of(self.name)).cloned().collect();
+        let mut claimed = Succession::claim(ledger, named, &standing);
         let (sequence, lineage) = claimed.next(ledger, &state);
-        let full = BackupFile::new("pi", sequence, state.now, revision, false);
+        let full = BackupFile::new(self.name, sequence, state.now, revision, false);
         ledger.add(
             Written { name: full.name.clone(), destination: Some("usb".into()), ..Written::default() },
             lineage.clone(),
@@ -116,16 +136,18 @@ impl World {
             self.scheduled_at = self.now;
         }
         self.backed_up_at = self.now;
-        self.chains.push(Chain { lineage: Some(lineage), ..Chain::of(full) });
+        self.chains.push(Chain { lineage: Some(lineage), has_peers: !self.peers.is_empty(), ..Chain::of(full) });
         claimed.own.extend(self.chains.last().cloned());
         let expired = retention::expired(&claimed.own, RETENTION, KeptPeriods::default());
         assert!(claimed.own.len() - expired.len() < 2 * RETENTION);
         for backup in expired {
             assert!(self.saved.iter().all(|saved| saved.chain != backup.name || saved.line == self.card.line), "{backup:?}");
+            assert!(backup.is_of(self.name), "{backup:?}");
             ledger.forget(&backup.name);
             self.chains.retain(|chain| chain.full != *backup);
         }
-        assert!(self.chains.is_sorted_by_key(|chain| chain.full.sequence));
+        self.chains.sort_by(|a, b| a.full.member.cmp(&b.full.member));
+        assert!(self.chains.is_sorted_by_key(|chain| &chain.full));
         self.record();
     }
 
@@ -134,8 +156,9 @@ impl World {
         self.now += secs;
         self.card.revision += 1 + self.random.below(500) as i64;
         let date = self.date();
-        let chain = self.chains.last_mut().unwrap();
-        let name = Piece::name(chain.last_number() + 1, date, self.card.revision, Mark { row: 0, tables: 0 }, false);
+        let revision = self.card.revision;
+        let chain = self.last_chain();
+        let name = Piece::name(chain.last_number() + 1, date, revision, Mark { row: 0, tables: 0 }, false);
         chain.pieces.extend(Piece::parse(&name, 1));
         self.record();
         if self.now >= self.backed_up_at + INTERVAL {
@@ -244,11 +267,12 @@ impl World {
 
     /// The answer that `snapshot restore`, `restore` and `--restore-if-empty` share: the states, and whether it is a question.
     fn ask(&self, at: Option<At>) -> (Vec<&Saved>, bool) {
-        let answers = [(None, vec![]), (None, vec!["pi".to_owned()]), (Some("pi".to_owned()), vec![])].map(
-            |(member, members)| match choose(
+        let member = self.chains.iter().all(|chain| chain.full.is_of(self.name)).then(|| self.name.to_owned());
+        let answers = [(None, None), (None, Some("pi".to_owned())), (member, Some(self.name.to_owned()))].map(
+            |(member, name)| match choose(
                 &self.chains,
                 &Selection { member, history: None, at },
-                &Asker { members, damaged: None },
+                &Asker { name, ..Asker::default() },
                 time(self.now),
             ) {
                 Answer::Chosen(choice) => (vec![choice.end()], false),
@@ -327,7 +351,7 @@ fn guessed(backups: &[(&str, u64, u64, i64, u64)]) -> String {
         Chain::of(BackupFile { bytes, ..BackupFile::new(member, sequence, time(START + day * 24 * HOUR), revision, false) })
     };
     let chains = Vec::from_iter(backups.iter().map(chain));
-    let asker = Asker { members: vec!["pi1".into(), "pi2".into()], damaged: None };
+    let asker = Asker { name: Some("pi1".into()), peers: vec!["pi2".into()], ..Asker::default() };
     match choose(&chains, &Selection::default(), &asker, time(START)) {
         Answer::Chosen(choice) => format!("{}-{}", choice.end().member, choice.end().sequence),
         Answer::Ambiguous(_) => "question".into(),
@@ -360,7 +384,8 @@ fn other_members_are_not_guessed_between() {
     assert_eq!(guessed(&[own, ("pi2", 1, 4, 80_000, 3)]), "question");
     assert_eq!(guessed(&[other(1, 9)]), "lab-1");
     assert_eq!(guessed(&[other(1, 9), ("shop", 1, 9, 5, 3)]), "question");
-    assert_eq!(guessed(&[other(1, 9), other(2, 11), own]), "pi1-1");
+    assert_eq!(guessed(&[other(1, 9), other(2, 10), own]), "pi1-1");
+    assert_eq!(guessed(&[other(1, 9), other(2, 11), own]), "question");
     assert_eq!(guessed(&[other(1, 9), own]), "question");
 }
 
