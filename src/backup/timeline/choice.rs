@@ -136,20 +136,12 @@ impl<'t> Query<'_, 't> {
             let limit = near.map(|end| end.revision).min().unwrap_or(i64::MAX);
             options.retain(|option| option.end().revision <= limit);
         }
-        options.sort_by_cached_key(|option| Reverse(option.end().revision));
-        let newest = options[0].end();
-        let mut best = options.remove(options.iter().position(|option| self.prefers(&option.end(), &newest)).unwrap_or(0));
+        let is_own = |option: &Choice<'_>| self.asker.name.as_ref().is_some_and(|name| option.history.is_of(name));
+        options.sort_by_cached_key(|option| Reverse((option.end().revision, is_own(option))));
+        let mut best = options.remove(0);
         best.replays.extend(options.into_iter().flat_map(|option| option.replays));
         rank(&mut best.replays[1..]);
         best
-    }
-
-    /// Whether `end` is the asker's own, and new enough. A new card needs its own backup, because that carries the board's files.
-    fn prefers(&self, end: &BackupFile, newest: &BackupFile) -> bool {
-        let is_own = self.asker.name.as_ref().is_some_and(|name| end.is_of(name));
-        let may_lag = self.selection.at.is_none() && self.asker.peers.is_empty() && self.asker.written.is_none();
-        let is_recent = unix_secs(end.time).abs_diff(unix_secs(newest.time)) <= USUAL_MISS.as_secs();
-        is_own && (end.revision == newest.revision || may_lag && is_recent && !is_far_behind(end.revision, newest.revision))
     }
 
     /// A warning if the newest state is wanted, and another member of the cluster has saved a later one than `choice`.
@@ -159,8 +151,7 @@ impl<'t> Query<'_, 't> {
         }
         let chosen = choice.end();
         let others = only(&self.kinship.family(vec![choice.history]), &|other| {
-            let is_merged = choice.replays.iter().any(|(chain, _)| chain.full.is_in_history_of(other.oldest()));
-            other.member() != chosen.member && (is_merged || is_clearly_newer(other, choice.history))
+            other.member() != chosen.member && is_clearly_newer(other, choice.history)
         });
         let ends = others.into_iter().chain(self.kinship.last_successor(choice.history)).map(History::end);
         let end = ends.filter(|end| end.revision > chosen.revision).max_by_key(|end| end.revision)?;

@@ -139,7 +139,7 @@ fn members_with_gaps_yield_the_clusters_newest_state() {
 }
 
 #[test]
-fn new_card_prefers_its_own_recent_backups_and_says_so() {
+fn new_card_takes_a_peers_slightly_newer_backups() {
     let mut world = World::of(1, "pi", Some("home"));
     world.run("pi", Card { revision: 5000, ..world.card.clone() });
     let own = world.card.revision;
@@ -147,9 +147,7 @@ fn new_card_prefers_its_own_recent_backups_and_says_so() {
     world.peers = vec!["pi".into()];
     world.card = Card { revision: own + 5, ledger: Ledger::default(), line: 0 };
     world.back_up();
-    let Answer::Chosen(choice) = choose(&world.chains, &Selection::default(), &new_card("pi"), world.date()) else { panic!() };
-    assert_eq!(choice.end().revision, own);
-    assert!(choice.warnings[0].ends_with("--member pi2 --history 1"));
+    assert_eq!(newest(&world.chains, &new_card("pi")), world.state());
     assert_eq!(newest(&world.chains, &Asker { peers: vec!["pi2".into()], ..new_card("pi") }), world.state());
 }
 
