@@ -81,6 +81,8 @@ impl<'t> Scope<'t> {
         }
         // A store that has backups here knows its cluster, whereas a new card may have any name.
         let is_new_card = !own.iter().any(|history| asker.has_written(*history));
+        // Every new card boots with the same name, which any of the clusters may have had for a while.
+        let has_former_name = is_new_card && own.iter().all(|history| kinship.is_superseded(*history));
         let family = kinship.family(own);
         let used = only(&family, &|history| !history.is_blank());
         let may_be_predecessor = |other: History<'t>, own: History<'t>| {
@@ -89,7 +91,7 @@ impl<'t> Scope<'t> {
         };
         let is_rival = |other: History<'t>| {
             let is_newest = is_new_card && used.iter().all(|own| kinship.is_superseded(*own) || is_clearly_newer(other, *own));
-            is_newest || used.iter().all(|own| may_be_predecessor(other, *own))
+            has_former_name || is_newest || used.iter().all(|own| may_be_predecessor(other, *own))
         };
         let has_strangers = current.iter().any(|other| !family.contains(other) && is_rival(*other));
         Scope { histories: only(&kinship.all, &|history| has_strangers || family.contains(&history)), has_strangers }

@@ -189,6 +189,15 @@ fn restore_under_a_strangers_name_does_not_replace_the_stranger() {
 }
 
 #[test]
+fn former_name_selects_no_cluster_among_several() {
+    let mut world = World::of(1, "raspberrypi", Some("home"));
+    world.run("pi", world.card.clone());
+    assert_eq!(newest(&world.chains, &new_card("raspberrypi")), world.state());
+    world.chains.extend(World::of(2, "shop", Some("shop")).chains);
+    assert_eq!(newest(&world.chains, &new_card("raspberrypi")), None);
+}
+
+#[test]
 fn copy_under_another_name_does_not_replace_its_original() {
     let copies: [fn(&World) -> Card; 3] =
         [|world| world.card.clone(), |world| world.restored(world.card.revision), |world| world.converted(world.card.revision)];
