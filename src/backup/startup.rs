@@ -82,7 +82,7 @@ impl StartupBackups for OwnBackups<'_> {
 
     fn restore_newest(&self) -> Result<(), BackupError> {
         let name = &self.config.name;
-        let timeline = Timeline::list(&self.destination, Some(name), &self.identities).map_err(BackupError::Unavailable)?;
+        let timeline = Timeline::list(&self.destination, None, &self.identities).map_err(BackupError::Unavailable)?;
         let unfit = |why| BackupError::Unavailable(Fault::new(format!("in {}, {why}", self.destination)));
         let choice = match timeline.choose(&Selection { member: Some(name.clone()), ..Selection::default() }, &Asker::default()) {
             Answer::Chosen(choice) => choice,
