@@ -30,7 +30,22 @@ fn is_carried_elsewhere(health: &Health, key: &String) -> bool {
 }
 
 pub fn off_board(health: &Health) -> Vec<Finding> {
-    ended(health).or_else(|| on_board(health)).into_iter().collect()
+    ended(health).or_else(|| lost_destination(health)).or_else(|| on_board(health)).into_iter().collect()
+}
+
+/// An owner may have a disk for only one board, so a single peer proves nothing.
+fn lost_destination(health: &Health) -> Option<Finding> {
+    if health.members.iter().filter(|member| is_off_board(member)).count() < 2 {
+        return None;
+    }
+    let member = health.members.iter().find(|member| member.contact.backup_place() == BackupPlace::OnBoard)?;
+    let message = format!(
+        "The backups of {} stay on its board, unlike those of its peers: mount any disk that they need, and give it the peers' \
+         destination. If it needs no backups, turn them off there.",
+        member.label()
+    );
+    let command = health.setup.is_managed.then(|| "bramble cluster sync --ssh".to_owned());
+    Some(Finding::new("backup-destination-lost", Warning, message).run(command))
 }
 
 fn ended(health: &Health) -> Option<Finding> {

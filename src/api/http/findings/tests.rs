@@ -131,6 +131,24 @@ fn board_without_k3s_relies_only_on_backups_that_are_as_safe() {
 }
 
 #[test]
+fn member_without_the_destination_of_its_peers_is_named() {
+    use BackupPlace::{Off, OffBoard, OnBoard, Unknown};
+    for (places, is_reported) in [
+        ([OffBoard, OffBoard, OnBoard], true),
+        ([OffBoard, OnBoard, OnBoard], false),
+        ([OffBoard, OffBoard, Off], false),
+        ([OffBoard, OffBoard, Unknown], false),
+    ] {
+        let mut health = cluster(&["pi1", "pi2", "pi3"], &[]);
+        for (member, place) in health.members.iter_mut().zip(places) {
+            member.contact.protection.get_or_insert_default().set_backups(place);
+        }
+        let names_pi3 = find(&health, "backup-destination-lost").map(|finding| finding.message.contains("pi3"));
+        assert_eq!(names_pi3, is_reported.then_some(true), "{places:?}");
+    }
+}
+
+#[test]
 fn store_on_an_ssd_gets_a_note_about_backups_on_the_card() {
     let mut health = cluster(&["a"], &[]);
     health.backups.get_or_insert_default().is_on_system_device = true;
