@@ -195,7 +195,7 @@ impl Attachments {
     }
 
     /// Without files, the result is empty.
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         if self.is_empty() {
             return Vec::new();
         }
@@ -211,7 +211,8 @@ impl Attachments {
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Attachments, Fault> {
+    /// Reads what [`Attachments::encode`] has returned.
+    pub fn decode(bytes: &[u8]) -> Result<Attachments, Fault> {
         let mut attachments = Attachments::default();
         if bytes.is_empty() {
             return Ok(attachments);

@@ -98,7 +98,9 @@ pub use status::SnapshotStatus;
 pub(crate) use status::scratch_dir;
 pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};
 pub(crate) use target::{STANDARD_STREAM, SnapshotWriter, Target};
-pub(crate) use timeline::{Answer, Asker, At, Choice, Course, Opened, Selection, Timeline, follows_restore, is_nearly_empty};
+pub(crate) use timeline::{
+    Answer, Asker, At, Choice, Course, Opened, Selection, Timeline, follows_restore, is_nearly_empty, read_headers,
+};
 pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
 
 /// Receives progress reports: the name of the current step, the bytes done, and an upper bound on the step's total.

@@ -160,7 +160,7 @@ fn k3s_token(attachments: &Attachments) -> Option<Fingerprint> {
 }
 
 /// The result is empty for a backup that is damaged, or encrypted to another key.
-fn read_headers(destination: &Destination, full: &BackupFile, identities: &Identities) -> Result<Headers, Fault> {
+pub fn read_headers(destination: &Destination, full: &BackupFile, identities: &Identities) -> Result<Headers, Fault> {
     let mut file = WatchedReader { reader: &mut destination.open(&full.name)?, failure: None };
     let head = read_head(&mut file).unwrap_or_default();
     let mut source = head.as_slice().chain(&mut file as &mut dyn Read);

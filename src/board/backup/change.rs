@@ -7,6 +7,7 @@ use super::plan::{self, Activation, BackupFacts};
 use super::settings::BackupSettings;
 use super::{carried, directory};
 use crate::backup::{Destination, Placement, request_backup, requests_per_month};
+use crate::board::description::BackupTarget;
 use crate::board::machine::access;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
@@ -20,7 +21,8 @@ pub struct Change {
     pub destination: Option<Destination>,
     /// The member names whose backups in the directory become the service's. If there are none, the directory stays as it is.
     members: Vec<String>,
-    is_encrypted: bool,
+    /// The public keys, separated by commas.
+    pub recipients: String,
     settings: BackupSettings,
     mounts: Mounts,
 }
@@ -42,7 +44,7 @@ impl Change {
         let mounts = Mounts::current()?;
         let includes = carried::other_includes(service.variable("ETCD_BACKUP_INCLUDE").unwrap_or_default());
         let settings = BackupSettings::new(destination.as_ref(), recipients, includes, &mounts)?;
-        Ok(Change { destination, members: Vec::new(), is_encrypted: !recipients.is_empty(), settings, mounts })
+        Ok(Change { destination, members: Vec::new(), recipients: recipients.to_owned(), settings, mounts })
     }
 
     /// Inspects the running member and its cluster.
@@ -62,7 +64,7 @@ impl Change {
     pub fn apply(&self, service: &Service, plan: &Activation) -> Result<()> {
         let created = self.new_dir().filter(|dir| !dir.exists());
         self.prepare_directory()?;
-        carried::refresh_or_warn(&service.config.dirs());
+        carried::refresh_or_warn(&service.config.dirs(), Some(&BackupTarget::new(self.destination.as_ref(), &self.recipients)));
         let prove = || {
             self.destination.iter().try_for_each(|_| back_up(service)).map_err(|error| {
                 match self.new_dir().and_then(directory::ownership_advice) {
@@ -104,9 +106,9 @@ impl Change {
             Unit::query().and_then(|unit| unit.environment()).ok().and_then(|variables| server_config(&[], &variables).ok());
         println_lossy!("{}", describe_log(destination, config.and_then(|config| config.backups?.log_interval)).join("\n"));
         carried::report(&service.config.dirs());
-        match self.is_encrypted {
-            true => println_lossy!("They are encrypted. Keep the secret key off this board: no restore works without it."),
-            false => println_lossy!("They are not encrypted, and hold every Secret. To encrypt them, add --recipient."),
+        match self.recipients.is_empty() {
+            false => println_lossy!("They are encrypted. Keep the secret key off this board: no restore works without it."),
+            true => println_lossy!("They are not encrypted, and hold every Secret. To encrypt them, add --recipient."),
         }
         warn_of_shared_device(destination, &service.config.data_dir);
     }

@@ -30,7 +30,7 @@ pub fn save_stopped(dir: &Path) -> Result<()> {
     }
     let mut member = open_stopped(config)?;
     let store = member.verify()?;
-    carried::refresh(&dirs)?;
+    carried::refresh(&dirs, None)?;
     let includes = config.backups.as_ref().map_or(&[][..], |backups| &backups.includes);
     let (attachments, warnings) = read_includes(&dirs.carried_files(), includes);
     print_lines("Warning: ", &warnings);

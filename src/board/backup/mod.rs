@@ -5,7 +5,7 @@
 //! change.rs     inspects what a change needs, and carries it out
 //! directory.rs  makes a directory writable for the service
 //! settings.rs   the service's backup settings, which are tried before they are kept
-//! carried.rs    the Kubernetes files that backups carry
+//! carried.rs    the copy of the description that backups carry
 //! resume.rs     continues the backups of a lost card
 //! discard.rs    moves the backups of a discarded store aside
 //! last.rs       the backup that a purge leaves
@@ -35,7 +35,7 @@ use crate::escape::shell_argument;
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 use change::{Change, back_up};
 
-pub use carried::{K3S_CONFIG, KEPT_EXTENSION, KUBEADM_PKI, NODE_PASSWORD, follow_change, refresh_or_warn};
+pub use carried::{follow_change, refresh_or_warn};
 pub use change::warn_of_shared_device;
 pub use discard::move_backups_aside;
 pub use last::save_stopped;
@@ -127,7 +127,7 @@ impl BackupArgs {
 
 /// Has the running service take a backup that carries Kubernetes's current files.
 pub fn back_up_now(service: &Service) -> Result<()> {
-    refresh_or_warn(&service.config.dirs());
+    refresh_or_warn(&service.config.dirs(), None);
     back_up(service)
 }
 

@@ -9,6 +9,7 @@ use super::change::Change;
 use super::plan::MOUNT_PARENTS;
 use super::settings;
 use crate::backup::{BackupFile, Destination, Recipient, SUBDIRECTORY};
+use crate::board::description::BackupTarget;
 use crate::board::machine::access::check_can_enter;
 use crate::board::machine::mounts::{Mount, Mounts};
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
@@ -32,14 +33,26 @@ pub enum Resumption {
 }
 
 impl Resumption {
-    /// Plans to continue after a backup in a destination. `public_keys` are those of the identities that can read it.
-    pub fn plan(service: &Service, earlier: Option<(&Destination, &BackupFile)>, public_keys: &[Recipient]) -> Resumption {
+    /// Plans to continue after a backup in a destination. `public_keys` are those of the identities that can read it, and
+    /// `recorded` is the target that it describes.
+    pub fn plan(
+        service: &Service,
+        earlier: Option<(&Destination, &BackupFile)>,
+        public_keys: &[Recipient],
+        recorded: &BackupTarget,
+    ) -> Resumption {
         // The trial of an interrupted run would end with the next reboot.
         if !service.has_default_backups() && !settings::is_first_trial() {
             return Resumption::Settled;
         }
-        let Some((destination, backup)) = earlier else { return Resumption::Impossible(None) };
-        let public_keys = public_keys.iter().map(Recipient::to_string).collect::<Vec<_>>().join(",");
+        let Some((destination, backup)) = earlier else {
+            return Resumption::Impossible(
+                recorded.destination.as_ref().map(|place| failure(format!("they used to go to {place}"))),
+            );
+        };
+        let known = Vec::from_iter(public_keys.iter().map(Recipient::to_string));
+        let is_readable = recorded.recipients.split(',').any(|key| known.iter().any(|own| own == key));
+        let public_keys = if is_readable { recorded.recipients.clone() } else { known.join(",") };
         let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or(if backup.is_encrypted { &public_keys } else { "" });
         if backup.is_encrypted && recipients.is_empty() {
             return Resumption::Impossible(Some(failure("they were encrypted, so they need --recipient")));
@@ -63,12 +76,46 @@ impl Resumption {
         }
     }
 
+    /// Plans the backups of a board that has joined a cluster: to the disk that has those of its earlier cards, which had the names
+    /// `members`, or else to the destination of a `peer`. A directory must be on a disk or a share that this board has mounted.
+    pub fn like_peer(service: &Service, members: Vec<String>, peer: Option<Destination>, recipients: &str) -> Result<Resumption> {
+        if !service.has_default_backups() && !settings::is_first_trial() {
+            return Ok(Resumption::Settled);
+        }
+        let refused = |why: String| Ok(Resumption::Impossible(Some(failure(why))));
+        let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or(recipients);
+        let destination = match (peer, find_on_disks(&members)?) {
+            (Some(bucket @ Destination::Bucket(_)), _) => bucket,
+            (_, Some((dir, backup))) if backup.is_encrypted && recipients.is_empty() => {
+                return refused(format!("those in {} were encrypted, so they need --recipient", dir.display()));
+            }
+            (_, Some((dir, _))) => Destination::Directory(dir),
+            (Some(Destination::Directory(dir)), None) if Mounts::current()?.holding(&dir).is_none() => {
+                return refused(format!("the other board's go to {}, where this one has no disk", dir.display()));
+            }
+            (Some(directory), None) => directory,
+            (None, None) => return Ok(Resumption::Settled),
+        };
+        Ok(match Change::to(service, destination, recipients, members) {
+            Ok(change) => Resumption::Possible(Box::new(change)),
+            Err(error) => Resumption::Impossible(Some(error)),
+        })
+    }
+
+    /// The destination that [`Resumption::apply`] would set.
+    pub fn destination(&self) -> Option<&Destination> {
+        if let Resumption::Possible(change) = self { change.destination.as_ref() } else { None }
+    }
+
     /// Says what [`Resumption::apply`] would do.
     pub fn describe(&self, plan: &mut Plan) {
         if let Resumption::Possible(change) = self
             && let Some(destination) = &change.destination
         {
             plan.say(format!("Backups will resume to {destination}. If this is only a rehearsal, add --no-resume."));
+            if !change.recipients.is_empty() {
+                plan.say(format!("They will be encrypted for: {}", change.recipients));
+            }
         }
     }
 
@@ -97,8 +144,7 @@ pub fn resume_on_new_card(service: &Service, member: &str) {
 }
 
 fn resume_found(service: &Service, member: &str) -> Result<()> {
-    let found = search(Mounts::current()?).into_iter().filter(|(_, backup)| backup.is_of(member));
-    let newest = found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence));
+    let newest = find_on_disks(&[member.to_owned()])?;
     let (dir, backup) = newest.ok_or_else(|| failure(format!("no mounted disk has backups of {member}")))?;
     let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
     let word = shell_word(&dir);
@@ -111,6 +157,12 @@ fn resume_found(service: &Service, member: &str) -> Result<()> {
     Change::to(service, Destination::Directory(dir), recipients, vec![member.to_owned()])?.write()?;
     println_escaped!("Backups resume to {word}, which has the earlier ones of {member}.");
     Ok(())
+}
+
+/// The newest backup of one of `members` on the mounted disks, with its directory.
+fn find_on_disks(members: &[String]) -> Result<Option<(PathBuf, BackupFile)>> {
+    let found = search(Mounts::current()?).into_iter().filter(|(_, backup)| members.iter().any(|member| backup.is_of(member)));
+    Ok(found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence)))
 }
 
 fn report_not_resumed(why: Option<CommandError>) {

@@ -1,5 +1,34 @@
 //! The description of a server: everything beside the store that a new card needs.
+//!
+//! ```text
+//! capture.rs    describes this board
+//! service.rs    the record of Bramble's own settings
+//! variables.rs  which of those a new card gets
+//! identify.rs   finds out whose description this board has been given, and finds its own
+//! adapt.rs      takes one board's own settings out, without I/O
+//! rewrite.rs    removes settings from a configuration file
+//! apply.rs      makes this board match a description
+//! place.rs      checks and writes one of its files
+//! ```
+//!
+//! A description is a set of files. Two of them are records, which exist on no board: k3s's and the service's. Backups, the data
+//! directory and invitations all carry the same set, and none of them is trusted.
 
+mod adapt;
 mod apply;
+mod capture;
+mod identify;
+mod place;
+mod rewrite;
+mod service;
+#[cfg(test)]
+mod tests;
+mod variables;
 
-pub use apply::{Files, Incoming, keep_aside};
+pub use adapt::Description;
+pub use apply::{Files, Incoming};
+pub use capture::{KUBEADM_PKI, capture};
+pub use identify::{Earlier, for_this_board};
+pub use place::keep_aside;
+pub use service::{BackupTarget, ServiceRecord};
+pub use variables::is_restart_due;

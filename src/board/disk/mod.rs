@@ -11,7 +11,8 @@ mod plan;
 mod steps;
 
 use super::backup::{installed_destination, resume_on_new_card, warn_of_shared_device};
-use super::description::{Files, Incoming};
+use super::description::{self, Files, Incoming};
+use super::k3s::model::connect;
 use super::k3s::model::report::print_step_after_replacement;
 use super::machine::folder;
 use super::machine::service::Service;
@@ -162,8 +163,9 @@ fn stay(service: &Service, operation: &Operation) -> Result<()> {
 fn files_of(service: &Service, dirs: &DataDir, store: &Store) -> Result<Files> {
     let files = Attachments::load(&dirs.carried_files()).inspect_err(|fault| println_escaped!("Warning: {fault}"));
     let bootstrap = store.intact().and_then(|store| store.bootstrap.as_ref());
-    let is_same_node = store.intact().is_some_and(|store| store.is_alone());
-    Files::plan(service, Incoming { carried: &files.unwrap_or_default(), bootstrap, is_same_node })
+    let is_alone = store.intact().is_some_and(|store| store.is_alone());
+    let description = &description::for_this_board(&files.unwrap_or_default(), is_alone, None)?;
+    Files::plan(service, Incoming { description, bootstrap })
 }
 
 fn member_name(store: &Store) -> Option<&str> {
@@ -211,6 +213,8 @@ fn finish(service: &Service, place: &Place, step: DiskAction, disk: &Store, file
             warn_of_shared_device(destination, &place.dir);
         }
         if step != DiskAction::Move {
+            // The step that is printed next covers a failure.
+            _ = connect();
             print_step_after_replacement(files.record().as_ref());
         }
     }

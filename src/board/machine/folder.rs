@@ -78,8 +78,8 @@ pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<()> {
     }
     let missing: Vec<&Path> = parent(path).ancestors().take_while(|dir| dir.is_absolute() && !dir.exists()).collect();
     for dir in missing.into_iter().rev() {
-        // k3s keeps its `server` directory private, but does not correct an existing one.
-        create_dir(dir, if dir.ends_with("server") { 0o700 } else { 0o755 })?;
+        // k3s keeps these directories private, but does not correct an existing one.
+        create_dir(dir, if dir.ends_with("server") || dir.ends_with("server/cred") { 0o700 } else { 0o755 })?;
     }
     let mut file = PendingFile::create(path)?;
     let written = file.write_all(contents).and_then(|()| fs::set_permissions(file.path(), Permissions::from_mode(mode)));

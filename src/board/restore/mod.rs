@@ -29,11 +29,11 @@ mod text;
 use std::fs;
 
 use super::backup::Resumption;
-use super::description::{Files, Incoming};
-use super::k3s::model::report;
+use super::description::{self, BackupTarget, Earlier, Files, Incoming, ServiceRecord};
+use super::k3s::model::{carried_files, report};
 use super::machine::service::Service;
 use super::operation::{self, Kind, Operation, pending};
-use crate::backup::{At, BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
+use crate::backup::{At, Attachment, BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 use candidate::Candidate;
@@ -72,9 +72,14 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     if request.selection().is_empty() {
         present = present.or_rolled_forward(&source, &service.config, reader)?;
     }
-    let resumption = |file: Option<&BackupFile>| match request.no_resume {
+    let resumption = |file: Option<&BackupFile>, carried: &[Attachment]| match request.no_resume {
         true => Resumption::Settled,
-        false => Resumption::plan(service, source.destination().zip(file), reader.identities.recipients()),
+        false => Resumption::plan(
+            service,
+            source.destination().zip(file),
+            reader.identities.recipients(),
+            &ServiceRecord::find(carried).backups,
+        ),
     };
     let is_same = journal.is_unfinished() && request.command() == pending::restore_line(false);
     let is_unfinished = journal.is_unfinished() || operation.is_resumed;
@@ -88,7 +93,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
             }
             let plan =
                 Plan::new(format!("An interrupted run has already restored the store from {source}. Only the start remains."));
-            let resumption = resumption(journal::restored_file().as_ref());
+            let resumption = resumption(journal::restored_file().as_ref(), &carried_files(service));
             return if operation.agree(&plan)? { replace::start(service, resumption) } else { Ok(()) };
         }
         Present::Intact(_) if is_unfinished && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) => {
@@ -107,12 +112,17 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     };
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &candidate, &journal);
-    let resumption = resumption(candidate.file.as_ref());
-    let files = plan_files(&candidate, request, service)?;
+    let carried = candidate.backup.as_ref().map_or(&[][..], |checked| &checked.backup.attachments);
+    let resumption = resumption(candidate.file.as_ref(), carried);
+    let earlier = source.destination().map(|destination| Earlier { destination, identities: &reader.identities });
+    let files = plan_files(&candidate, request, service, earlier)?;
     let mut plan = candidate.describe(&present);
     traces.describe(&mut plan, &candidate, &present);
     files.describe(&mut plan);
     resumption.describe(&mut plan);
+    if service.boards.is_none() && ServiceRecord::find(carried).roster().len() > 1 {
+        plan.say("This is a cluster's backup. If its other boards still run, use `bramble cluster replace` instead, which loses nothing.");
+    }
     if !operation.agree(&plan)? {
         return Ok(());
     }
@@ -130,17 +140,22 @@ fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
         // This removes only an empty directory.
         _ = fs::remove_dir(service.config.dirs().staging());
         service.start()?;
-        Resumption::plan(service, None, &[]).apply(service);
+        Resumption::plan(service, None, &[], &BackupTarget::default()).apply(service);
         report::print_findings();
     }
     Ok(())
 }
 
 /// Chooses the files to put back.
-fn plan_files(candidate: &Candidate, request: &RestoreArgs, service: &Service) -> Result<Files> {
+fn plan_files(candidate: &Candidate, request: &RestoreArgs, service: &Service, earlier: Option<Earlier<'_>>) -> Result<Files> {
     let Some(Checked { backup, .. }) = &candidate.backup else { return Ok(Files::default()) };
-    let is_same_node = candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
+    let is_same_member = candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
     let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
-    let state = Incoming { carried: &backup.attachments, bootstrap: bootstrap.as_ref(), is_same_node };
-    if request.no_files { Ok(Files::without_files(service, state)) } else { Files::plan(service, state) }
+    let mut description = description::for_this_board(&backup.attachments, is_same_member, earlier)?;
+    // Release 0.5.0 has recorded no host name, but has named a single board's backups after it.
+    if let (Some(record), Some(file)) = (description.k3s.as_mut().filter(|record| record.is_single), &candidate.file) {
+        record.host_name.get_or_insert_with(|| file.member.clone());
+    }
+    let state = Incoming { description: &description, bootstrap: bootstrap.as_ref() };
+    if request.no_files { Files::without_files(service, state) } else { Files::plan(service, state) }
 }

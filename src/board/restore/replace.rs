@@ -18,9 +18,11 @@ use super::revision::Traces;
 use super::source::{Checked, Reader};
 use crate::backup::{Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, Target, save};
 use crate::board::backup::{Resumption, refresh_or_warn};
-use crate::board::description::Files;
+use crate::board::cluster::pki::roster::Board;
+use crate::board::description::{Files, ServiceRecord};
+use crate::board::k3s::model::files::NODE_PASSWORD;
 use crate::board::k3s::model::report::print_step_after_replacement;
-use crate::board::k3s::model::{K3sRecord, carried_files, follow_loopback_tls};
+use crate::board::k3s::model::{K3sRecord, carried_files, connect, node};
 use crate::board::machine::paths::SALVAGE;
 use crate::board::machine::service::{Service, Unit};
 use crate::board::machine::store::{Aside, block_empty_start, open_stopped};
@@ -77,19 +79,39 @@ pub fn start(service: &Service, resumption: Resumption) -> Result<()> {
     let member = service.config.dirs().member;
     let device = || fs::metadata(&member).map(|metadata| metadata.dev()).ok();
     let written_to = device();
-    let record = K3sRecord::find(&carried_files(service));
-    refresh_or_warn(&service.config.dirs());
+    let carried = carried_files(service);
+    let record = K3sRecord::find(&carried);
+    refresh_or_warn(&service.config.dirs(), None);
     service.start()?;
     if device() != written_to {
         return Err(failure("starting the service has mounted a disk over the restored store").remedy("Run this command again"));
     }
     println_lossy!("bramble.service serves the restored store.");
     // The next step that is printed below covers a failure.
-    _ = follow_loopback_tls();
+    _ = connect();
+    let cluster = ServiceRecord::find(&carried);
+    if let (Some(board), Some(_), false) = (&cluster.board, &record, Path::new(NODE_PASSWORD).exists()) {
+        node::forget_password(service, board);
+    }
     resumption.apply(service);
     service.print_rejoin_step();
+    if service.config.initial_cluster.len() <= 1 {
+        print_cluster_step(&cluster.roster(), record.as_ref());
+    }
     print_step_after_replacement(record.as_ref());
     Ok(())
+}
+
+/// Tells the owner of a new card how the restored store gets its other `boards` back.
+fn print_cluster_step(boards: &[Board], record: Option<&K3sRecord>) {
+    let arguments = match boards {
+        [] if record.is_some_and(|record| !record.is_single) => "NAME=ADDRESS...".to_owned(),
+        [] | [_] => return,
+        boards => Vec::from_iter(boards.iter().map(Board::argument)).join(" "),
+    };
+    println_escaped!(
+        "Next, install Bramble on the other boards, and run here or on a laptop: bramble cluster init {arguments} --ssh"
+    );
 }
 
 /// Returns the state to restore, and the revision of the stopped store, which may have had writes since it was inspected.

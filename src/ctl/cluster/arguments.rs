@@ -181,9 +181,7 @@ impl Client {
 
 fn run(command: &Command, options: &Options) -> Result<(), Exit> {
     let boards = coordinator::run(command, options)?;
-    if let Command::Init(new) | Command::Add(new) = command {
-        grow::invite(&boards, &Vec::from_iter(new.iter().map(|board| board.name.as_str())), &options.ssh);
-    }
+    grow::invite(command, &boards, &options.ssh);
     Ok(())
 }
 

@@ -103,8 +103,8 @@ fn system_printed_commands_bring_boards_into_agreement() {
 fn system_printed_commands_follow_the_loss_of_the_board_with_the_backups() {
     let Some(boards) = Boards::boot(2) else { return };
     (1..=2).for_each(|number| drop(boards.on(number, MOUNT_USB).success()));
-    boards.on(2, "bramble backup /mnt/usb").success();
     boards.sh("bramble cluster init pi1=10.79.0.1 pi2=10.79.0.2 --ssh").success();
+    boards.on(2, "bramble backup /mnt/usb --yes").success();
     until_slowly("the record", || {
         (boards.on(1, "grep off_board /var/lib/bramble/member/repair.json").code == Some(0)).then_some(())
     });

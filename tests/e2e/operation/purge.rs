@@ -10,6 +10,8 @@ const POSTRM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/package/deb/postrm");
 
 /// The backups may be the last copy of the data.
 const BACKUPS: &str = "/var/lib/bramble-backups";
+/// dpkg itself removes this file.
+const CONFFILE: &str = "/etc/default/bramble";
 /// A server without a member needs these certificates, but not the package.
 const CLIENT: &str = "/etc/bramble-client";
 /// Without the hold, k3s could start on an outdated datastore.
@@ -47,7 +49,7 @@ fn system_purge_removes_what_the_commands_write() {
         assert!(["/etc/", "/run/", "/var/lib/"].iter().any(|own| path.starts_with(own)), "the board shares {path} with its host");
     }
     site.ok(&format!("mkdir -p $(dirname {0}); touch {0}", paths.join(" ")));
-    assert_purge_keeps(&site, &paths, &[BACKUPS, CLIENT, HOLD, HOLD_RECORD]);
+    assert_purge_keeps(&site, &paths, &[BACKUPS, CONFFILE, CLIENT, HOLD, HOLD_RECORD]);
     site.ok(&format!("rm {HOLD}"));
-    assert_purge_keeps(&site, &paths, &[BACKUPS, CLIENT]);
+    assert_purge_keeps(&site, &paths, &[BACKUPS, CONFFILE, CLIENT]);
 }

@@ -288,8 +288,9 @@ fn lmdb_and_http_types_stay_in_their_modules() {
 fn files_of_board_commands_are_in_one_table() {
     let is_own = |text: &str| {
         let is_path = ["/etc/", "/run/", "/var/"].iter().any(|root| text.starts_with(root));
-        // systemd writes the credentials, and k3s's record exists only within backups.
-        let is_foreign = text.starts_with("/run/credentials/") || text.ends_with("bramble-installation.json");
+        // systemd writes the credentials, and the records exist only within backups.
+        let is_foreign = text.starts_with("/run/credentials/")
+            || ["bramble-installation.json", "service-record-1.json"].iter().any(|end| text.ends_with(end));
         is_path && text.contains("bramble") && !is_foreign
     };
     for Source { file, code, .. } in sources().iter().filter(|source| source.module[0] == "board") {

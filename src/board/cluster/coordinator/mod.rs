@@ -26,40 +26,41 @@ use crate::board::k3s::model::handover::IF_LOST;
 use crate::board::machine::service::tuning::LOW_WEAR_ENDS;
 use crate::board::operation::pending;
 use crate::terminal::{CommandError, Plan, Question, Result};
-use facts::Survey;
+use facts::{Machine, Survey};
 use plan::Command;
 use steps::Steps;
+use survey::Traits;
 use workspace::{Options, Workspace};
 
-/// The cluster's boards after a command that has reached them.
-#[derive(Default)]
+/// One of the cluster's boards, as a command has found it through ssh.
 pub struct Surveyed {
-    pub k3s_servers: Vec<Board>,
-    pub others: Vec<Board>,
+    pub board: Board,
+    pub was_member: bool,
+    pub traits: Traits,
 }
 
-/// Runs a command.
-pub fn run(command: &Command, options: &Options) -> Result<Surveyed> {
+/// Runs a command. Returns the boards that it has reached, and that hold valid keys.
+pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
     let mut workspace = Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
-    let traces = RefCell::new(BTreeMap::new());
+    let traits = RefCell::new(BTreeMap::new());
     let inspect = |address: &str| {
         let board = command.boards(&workspace.directory).into_iter().rfind(|board| board.addresses[0] == address);
         let (machine, k3s) = survey::inspect(&options.ssh, address, board);
-        traces.borrow_mut().insert(address.to_owned(), k3s);
+        traits.borrow_mut().insert(address.to_owned(), k3s);
         println_escaped!("{address}: {}", survey::describe(&machine));
         machine
     };
     let directory = &workspace.directory;
     let survey =
         if options.ssh.is_enabled { survey::explore(command.addresses(directory), directory, &inspect) } else { Survey::new() };
-    let traces = traces.take();
+    let mut traits = traits.take();
     // The boards would refuse too, but only after the directory has changed.
-    if let Some(record) = traces.values().flat_map(|k3s| &k3s.handover).find(|record| !record.stage.runs_bramble()) {
+    if let Some(record) = traits.values().flat_map(|k3s| &k3s.handover).find(|record| !record.stage.runs_bramble()) {
         return Err(pending::refusal(IF_LOST, &record.command_line()));
     }
     let rollout = plan::plan(command, directory, &survey).map_err(CommandError::unchanged)?;
     let lines = rollout.notes.iter().flat_map(|note| note.lines()).map(str::to_owned).collect();
-    let risks = Vec::from_iter(traces.values().any(|k3s| k3s.has_low_wear).then(|| LOW_WEAR_ENDS.to_owned()));
+    let risks = Vec::from_iter(traits.values().any(|k3s| k3s.has_low_wear).then(|| LOW_WEAR_ENDS.to_owned()));
     let question = match rollout.question {
         Some(question) => Question::Always(question.into()),
         None if risks.is_empty() => Question::IfRisky,
@@ -69,13 +70,29 @@ pub fn run(command: &Command, options: &Options) -> Result<Surveyed> {
     let steps = Steps { rollout: &rollout, options };
     if options.consent.dry_run {
         steps.describe(&mut plan);
+        if options.ssh.is_enabled
+            && matches!(command, Command::Init(_) | Command::Add(_) | Command::Replace { .. } | Command::Sync(_))
+        {
+            plan.say("A board that lacks k3s's keys and settings, or the backups' destination, would get those of another.");
+        }
     }
     if !options.consent.agree(&plan)? {
-        return Ok(Surveyed::default());
+        return Ok(Vec::new());
     }
     workspace.save(rollout.directory.clone(), &rollout.renewed)?;
     steps.take()?;
-    let is_server = |board: &Board| traces.get(&board.addresses[0]).is_some_and(|k3s| k3s.is_server);
-    let (k3s_servers, others) = rollout.directory.record.roster.boards.into_iter().partition(is_server);
-    Ok(Surveyed { k3s_servers, others })
+    let mut reached = Vec::new();
+    let directory = &rollout.directory;
+    for board in &directory.record.roster.boards {
+        let address = &board.addresses[0];
+        let card = survey.get(address).and_then(Machine::card);
+        let was_member =
+            card.is_some_and(|card| directory.owns(card) && card.name == board.name && !card.is_revoked_by(&directory.record));
+        // A machine that the plan has denied its folder must get no other secret either.
+        let is_trusted = was_member || rollout.installs.iter().any(|install| install.board.name == board.name);
+        if is_trusted && let Some(traits) = traits.remove(address) {
+            reached.push(Surveyed { board: board.clone(), was_member, traits });
+        }
+    }
+    Ok(reached)
 }

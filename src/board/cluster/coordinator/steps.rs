@@ -25,8 +25,7 @@ pub struct Steps<'a> {
 impl Steps<'_> {
     /// Says what the steps would do.
     pub fn describe(&self, plan: &mut Plan) {
-        let boards =
-            self.rollout.directory.record.roster.join(" ", &|board| format!("{}={}", board.name, board.addresses.join(",")));
+        let boards = self.rollout.directory.record.roster.join(" ", &Board::argument);
         plan.say(format!("The boards would be: {boards}"));
         for install in &self.rollout.installs {
             plan.say(format!("Would install: {}{}", install.board.name, self.flags(install)));

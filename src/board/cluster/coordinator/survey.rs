@@ -9,7 +9,7 @@ use crate::board::cluster::pki::record::Record;
 use crate::board::cluster::pki::roster::{Board, parse_address};
 use crate::board::k3s::model::Handover;
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, INSTALLED, MEMBER_CERT};
-use crate::board::machine::paths::{CLUSTER_DROP_IN, HANDOVER_JOURNAL, TUNING_DROP_IN};
+use crate::board::machine::paths::{BACKUP_DROP_IN, CLUSTER_DROP_IN, HANDOVER_JOURNAL, OWNERS_VARIABLES, TUNING_DROP_IN};
 use crate::board::machine::service::Unit;
 use crate::board::machine::service::k3s::UNIT_DIRS;
 use crate::board::machine::service::tuning::{LOW_WEAR_DIRECTIVE, TLS_DIRECTIVE};
@@ -52,10 +52,15 @@ pub fn explore(addresses: Vec<String>, directory: &Directory, inspect: &dyn Fn(&
     survey
 }
 
-/// The facts about k3s on a machine.
+/// The facts about k3s and the service's settings on a machine.
 #[derive(Default)]
-pub struct K3sTraces {
+#[allow(clippy::struct_excessive_bools)] // independent facts
+pub struct Traits {
     pub is_server: bool,
+    /// Whether its service has variables from the owner or from a switch.
+    pub has_settings: bool,
+    /// Whether `backup` has been given a destination there.
+    pub has_destination: bool,
     /// Whether it is in no cluster, and `k3s switch` has given it low wear.
     pub has_low_wear: bool,
     /// The record of an unfinished change of several servers.
@@ -63,14 +68,21 @@ pub struct K3sTraces {
 }
 
 /// Inspects one address, which may be that of a known `board`.
-pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, K3sTraces) {
+pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Traits) {
     let output = &match ssh.output_of(address, &script()) {
         Ok(output) => output,
         Err(_) if board.is_some_and(|board| ssh.try_name(board)) => return inspect(ssh, address, None),
-        Err(why) => return (Machine::Unreachable(why), K3sTraces::default()),
+        Err(why) => return (Machine::Unreachable(why), Traits::default()),
     };
     let handover = Handover::parse(part(output, "handover")).ok();
-    (parse(output), K3sTraces { is_server: has_part(output, "k3s"), has_low_wear: has_part(output, "low-wear"), handover })
+    let traits = Traits {
+        is_server: has_part(output, "k3s"),
+        has_settings: has_part(output, "settings"),
+        has_destination: has_part(output, "destination"),
+        has_low_wear: has_part(output, "low-wear"),
+        handover,
+    };
+    (parse(output), traits)
 }
 
 /// One line about a machine, which follows its address.
@@ -109,6 +121,8 @@ part status
 case $unit in *SubState=running*) bramble status -w json --endpoints="${{url:-http://127.0.0.1:2381}}" ;; esac
 for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
 if [ ! -e {CLUSTER_DROP_IN} ] && grep -qx {LOW_WEAR_DIRECTIVE} {TUNING_DROP_IN}; then part low-wear; fi
+if [ -e {TUNING_DROP_IN} ] || grep -q ^ETCD_ {OWNERS_VARIABLES}; then part settings; fi
+if grep -q 'LOG_INTERVAL=[1-9]' {BACKUP_DROP_IN}; then part destination; fi
 part handover; cat {HANDOVER_JOURNAL}
 part end
 }} </dev/null 2>/dev/null

@@ -88,6 +88,11 @@ impl Board {
         is_host_name(text) && text.len() <= MAX_NAME_BYTES && !is_reserved
     }
 
+    /// The board as [`Board::parse`] reads it.
+    pub(crate) fn argument(&self) -> String {
+        format!("{}={}", self.name, self.addresses.join(","))
+    }
+
     /// The board's `host:port`.
     pub fn authority(&self, port: u16) -> String {
         let host = &self.addresses[0];

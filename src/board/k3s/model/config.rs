@@ -1,11 +1,12 @@
 //! Reads k3s's settings as k3s does. A later configuration file replaces a setting, or appends to it with `key+`. The files' values
 //! become flags that precede those of the command line, and a variable applies only if there is no flag.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use crate::backup::Attachment;
 use crate::board::machine::folder;
 use crate::board::machine::service::Unit;
 use crate::config::yaml::{self, Node};
@@ -15,7 +16,8 @@ use crate::terminal::{Result, failure};
 /// The setting that selects the datastore.
 pub const ENDPOINT: &str = "datastore-endpoint";
 
-const DEFAULT_FILE: &str = "/etc/rancher/k3s/config.yaml";
+/// The main configuration file, unless a setting names another.
+pub const DEFAULT_FILE: &str = "/etc/rancher/k3s/config.yaml";
 const DEFAULT_DATA_DIR: &str = "/var/lib/rancher/k3s";
 /// The settings that decide where the data is, and which token opens it. Their values must be understood.
 const DECISIVE: [&str; 6] = [ENDPOINT, "data-dir", "cluster-init", "server", "token", "token-file"];
@@ -61,15 +63,8 @@ pub struct Settings {
 
 impl Assignment {
     fn new(name: &str, origin: &Origin, values: Vec<String>, appends: bool) -> Assignment {
-        let name = match name {
-            "c" => "config",
-            "d" => "data-dir",
-            "s" => "server",
-            "t" => "token",
-            name => name,
-        };
         let values = values.into_iter().map(|value| Setting { value, origin: origin.clone() }).collect();
-        Assignment { name: name.to_owned(), origin: origin.clone(), values, appends }
+        Assignment { name: long_name(name).to_owned(), origin: origin.clone(), values, appends }
     }
 }
 
@@ -104,9 +99,20 @@ impl Settings {
         if flags.is_empty() { variable } else { flags }
     }
 
-    /// The names of the settings that flags and files make.
-    pub fn flag_names(&self) -> BTreeSet<&str> {
-        self.assignments.iter().filter(|made| made.origin != Origin::Variable).map(|made| made.name.as_str()).collect()
+    /// The name and the values of every setting.
+    pub fn values(&self) -> BTreeMap<&str, Vec<&str>> {
+        let values = |name| self.list(name, None).into_iter().map(|setting| setting.value.as_str()).collect();
+        self.assignments.iter().map(|made| (made.name.as_str(), values(&made.name))).collect()
+    }
+
+    /// Whether k3s would read settings from a file at `path`.
+    pub fn is_config_file(&self, path: &Path) -> bool {
+        path == self.main_file || is_drop_in(path, &self.drop_in_dir)
+    }
+
+    /// The name under which a host called `host_name` registers.
+    pub fn node_name(&self, host_name: &str) -> String {
+        self.get("node-name").map_or(host_name, |name| &name.value).to_lowercase()
     }
 
     /// The last origin of a setting, which may be empty.
@@ -141,6 +147,24 @@ impl Settings {
     /// Reads the settings of a unit with this command line and environment.
     pub(in crate::board) fn of(command: &str, environment: &[(String, String)]) -> Result<Settings> {
         let command = split_command(&expand_variables(command, environment));
+        Settings::assemble(command, environment, &|path| folder::read_if_exists(path), &|dir| Ok(list_files(dir)?))
+    }
+
+    /// The settings of a server with these `flags`, each in one word, on a board that has only `files`.
+    pub fn of_files(flags: &[String], environment: &[(String, String)], files: &[Attachment]) -> Result<Settings> {
+        let text = |file: &Attachment| String::from_utf8_lossy(file.contents()).into_owned();
+        let read = |path: &Path| Ok(files.iter().find(|file| file.path() == path).map(text));
+        Settings::assemble(flags.to_vec(), environment, &read, &|_| Ok(files.iter().map(|file| file.path().to_owned()).collect()))
+    }
+
+    /// `list` returns at least the files in a directory.
+    fn assemble(
+        command: Vec<String>,
+        environment: &[(String, String)],
+        read: &dyn Fn(&Path) -> Result<Option<String>>,
+        list: &dyn Fn(&Path) -> Result<Vec<PathBuf>>,
+    ) -> Result<Settings> {
+        let read_file = |path: &Path, origin: &Origin| parse_file(&read(path)?.unwrap_or_default(), path, origin);
         let flags = parse_flags(&command);
         let mut assignments: Vec<Assignment> = environment.iter().filter_map(parse_variable).collect();
         let config =
@@ -148,7 +172,10 @@ impl Settings {
         let main_file = PathBuf::from(config.map_or(DEFAULT_FILE, |made| &made.values[0].value));
         let drop_in_dir = main_file.with_added_extension("d");
         assignments.extend(read_file(&main_file, &Origin::MainFile)?);
-        for path in list_drop_ins(&drop_in_dir)? {
+        let mut drop_ins = list(&drop_in_dir)?;
+        drop_ins.retain(|path| is_drop_in(path, &drop_in_dir));
+        drop_ins.sort();
+        for path in drop_ins {
             assignments.extend(read_file(&path, &Origin::DropIn(path.clone()))?);
         }
         assignments.extend(flags);
@@ -182,33 +209,63 @@ fn split_command(command: &str) -> Vec<String> {
     words
 }
 
-/// Parses `--name=value` and `--switch`, with one dash or two.
+/// The name and the value of `--name=value` or `--switch`, with one dash or two.
+pub fn split_flag(word: &str) -> (&str, &str) {
+    let flag = word.trim_start_matches('-');
+    let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
+    (long_name(name), value)
+}
+
+/// The name of the setting that a variable makes.
+pub fn setting_of_variable(variable: &str) -> Option<String> {
+    let name = variable.strip_prefix("K3S_")?.to_ascii_lowercase().replace('_', "-");
+    Some(if name == "url" { "server".into() } else { name })
+}
+
+/// The settings in the text of a configuration file. A name ends with `+` if its values are appended.
+pub fn entries(text: &str) -> Option<Vec<(String, Vec<String>)>> {
+    let entry = |made: Assignment| {
+        (made.name + if made.appends { "+" } else { "" }, made.values.into_iter().map(|setting| setting.value).collect())
+    };
+    Some(parse_file(text, Path::new(DEFAULT_FILE), &Origin::MainFile).ok()?.into_iter().map(entry).collect())
+}
+
+fn long_name(name: &str) -> &str {
+    match name {
+        "c" => "config",
+        "d" => "data-dir",
+        "i" => "node-ip",
+        "l" => "log",
+        "o" => "write-kubeconfig",
+        "s" => "server",
+        "t" => "token",
+        name => name,
+    }
+}
+
 fn parse_flags(command: &[String]) -> Vec<Assignment> {
-    let flags = command.iter().filter(|word| word.starts_with('-')).map(|flag| flag.trim_start_matches('-'));
-    let pairs = flags.map(|flag| flag.split_once('=').unwrap_or((flag, "true")));
+    let pairs = command.iter().filter(|word| word.starts_with('-')).map(|word| split_flag(word));
     pairs.map(|(name, value)| Assignment::new(name, &Origin::Flag, vec![value.to_owned()], true)).collect()
 }
 
 fn parse_variable((name, value): &(String, String)) -> Option<Assignment> {
-    let name = name.strip_prefix("K3S_")?.to_ascii_lowercase().replace('_', "-");
-    Some(Assignment::new(if name == "url" { "server" } else { &name }, &Origin::Variable, vec![value.clone()], false))
+    Some(Assignment::new(&setting_of_variable(name)?, &Origin::Variable, vec![value.clone()], false))
 }
 
-fn list_drop_ins(dir: &Path) -> Result<Vec<PathBuf>, Fault> {
+fn list_files(dir: &Path) -> Result<Vec<PathBuf>, Fault> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(|error| Fault::io("list", dir, &error))?,
     };
-    let is_yaml = |path: &PathBuf| {
-        path.is_file() && path.extension().is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"))
-    };
-    let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).filter(is_yaml).collect();
-    paths.sort();
-    Ok(paths)
+    Ok(entries.flatten().map(|entry| entry.path()).filter(|path| path.is_file()).collect())
 }
 
-fn read_file(path: &Path, origin: &Origin) -> Result<Vec<Assignment>> {
-    let text = folder::read_if_exists(path)?.unwrap_or_default();
+fn is_drop_in(path: &Path, dir: &Path) -> bool {
+    let is_yaml = path.extension().is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"));
+    is_yaml && path.parent() == Some(dir)
+}
+
+fn parse_file(text: &str, path: &Path, origin: &Origin) -> Result<Vec<Assignment>> {
     let invalid = |line: usize, why: &str| failure(format!("cannot read {}, line {line}: {why}", path.display()));
     let parsed = yaml::parse_version_1_1(text.trim_start_matches('\u{feff}'));
     let entries = match parsed.map_err(|(line, why)| invalid(line, &why))?.0 {

@@ -104,8 +104,9 @@ pub fn sqlite_target(settings: &Settings, own: &Origin) -> (PathBuf, bool) {
     let default = sqlite_path(settings, SQLITE_ENDPOINT).expect("the endpoint selects SQLite");
     match settings.get_without(ENDPOINT, own) {
         Some(other) => sqlite_path(settings, &other.value).map_or((default, true), |path| (path, false)),
-        // With `cluster-init`, k3s would convert the database to its embedded etcd, and reset the revisions.
-        None => (default, settings.is_on("cluster-init")),
+        // With `cluster-init`, k3s would convert the database to its embedded etcd, and reset the revisions. With `server`,
+        // it would join one.
+        None => (default, settings.is_on("cluster-init") || settings.is_on("server")),
     }
 }
 

@@ -156,12 +156,15 @@ impl K3sFacts {
             && !(value("datastore-keyfile").starts_with(LOOPBACK_TLS_DIR) && service.tuning.has_its_keys());
         let etcd = DataDir::at(&settings.server_dir().join("db/etcd"));
         let datastore = k3s.datastore(service);
-        let is_shared = store.kind == StoreKind::Shared || matches!(datastore, Datastore::Etcd(_));
+        let tokens = k3s.tokens(&carried);
+        // A restored store still belongs to all the servers that have shared it.
+        let was_shared = matches!(tokens.fit(store.bootstrap_key.as_deref(), true), Fit::Fits | Fit::Recoverable);
+        let is_shared = store.kind == StoreKind::Shared || matches!(datastore, Datastore::Etcd(_)) || was_shared;
         K3sFacts {
             role: k3s.role.clone(),
             datastore,
             obstacle: datastore::obstacle(settings, &drop_in.origin(), is_shared),
-            tokens: k3s.tokens(&carried),
+            tokens,
             unfinished: journal.map(|journal| journal.command),
             is_serving: service.found.is_running(),
             is_local: store.kind != StoreKind::Shared

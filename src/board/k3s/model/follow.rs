@@ -41,7 +41,10 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
     let uses_variables = drop_in.selects_by_variable(settings);
     let is_generated = uses_variables || drop_in.texts.config.starts_with(NOTICE) && origin == Some(&own);
     let datastore = Datastore::detect(settings, &|urls| is_generated || urls.split(',').any(|url| names_a_board(url, boards)));
-    let has_other_plans = origin.is_some() || ["cluster-init", "server"].iter().any(|name| settings.get(name).is_some());
+    // An endpoint overrides both settings, which the servers of the store's cluster may have from their time with etcd.
+    let wants_etcd =
+        ["cluster-init", "server"].iter().any(|name| settings.get(name).is_some()) && !has_stores_token(installation);
+    let has_other_plans = origin.is_some() || wants_etcd;
     // The deadlines of the elections have no variables.
     let needs_config = matches!(role, Role::Server(_)) && drop_in.with_folder()?.config.contains(DEADLINES_COMMENT);
     let (texts, path) = match choose(role, &datastore, uses_variables && !needs_config, has_other_plans) {
@@ -81,32 +84,44 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
     folder::remove_unsynced(RESTART_MARKER).map(drop)
 }
 
-/// Gives the loopback certificates to a k3s that has used the store without them. It takes effect at k3s's next start.
-pub fn follow_loopback_tls() -> Result<()> {
+/// Points k3s at the store, if it fits the cluster there and has no other data. This takes effect at k3s's next start.
+pub fn connect() -> Result<()> {
     let service = Service::inspect()?;
     let k3s = Installation::read()?;
     let facts = K3sFacts::ask(&k3s, &service);
     let is_shut_out = service.has_loopback_tls() && facts.datastore == Datastore::Bramble && facts.is_misconnected;
-    if is_shut_out
+    let is_new = is_idle_and_fits(&facts) && (facts.has_record || facts.is_installed());
+    // The restored leases of API servers say nothing about a store that only this board can reach.
+    let is_sole_server = if is_new { facts.is_local } else { facts.stops_elections };
+    if (is_shut_out || is_new)
         && matches!(facts.role, Role::Server(_) | Role::Absent)
-        && let Some(texts) = k3s.drop_in.with_service(&service, &k3s.settings, facts.stops_elections)?
+        && let Some(texts) = k3s.drop_in.with_service(&service, &k3s.settings, is_sole_server)?
     {
-        println_escaped!("Writing k3s's datastore settings to {}.", k3s.drop_in.path.display());
+        service.enable()?;
         k3s.drop_in.write(&texts)?;
+        println_escaped!("Pointed k3s at the store, in {}.", k3s.drop_in.path.display());
     }
     Ok(())
 }
 
 /// Whether an installed server has no data of its own, and has the token of the store's cluster.
 fn belongs_to_store(k3s: &Installation) -> bool {
-    Service::inspect().is_ok_and(|service| {
-        let facts = K3sFacts::ask(k3s, &service);
-        let is_idle = facts.is_installed() && !facts.is_running() && facts.obstacle.is_none();
-        is_idle
-            && matches!(facts.datastore, Datastore::None | Datastore::Missing)
-            && facts.fit() == Fit::Fits
-            && ask_for_bootstrap(&service).is_ok()
-    })
+    confirmed_facts(k3s).is_some_and(|facts| facts.is_installed() && is_idle_and_fits(&facts))
+}
+
+fn has_stores_token(k3s: &Installation) -> bool {
+    confirmed_facts(k3s).is_some_and(|facts| facts.fit() == Fit::Fits)
+}
+
+/// `None` unless the service itself tells which cluster its store holds.
+fn confirmed_facts(k3s: &Installation) -> Option<K3sFacts> {
+    let service = Service::inspect().ok()?;
+    ask_for_bootstrap(&service).is_ok().then(|| K3sFacts::ask(k3s, &service))
+}
+
+fn is_idle_and_fits(facts: &K3sFacts) -> bool {
+    let has_no_data = matches!(facts.datastore, Datastore::None | Datastore::Missing);
+    has_no_data && !facts.is_running() && facts.obstacle.is_none() && facts.fit() == Fit::Fits
 }
 
 /// `has_other_plans` says that the settings would lead a new server to a datastore of the owner's choice.

@@ -138,6 +138,11 @@ impl Tokens {
     }
 }
 
+/// This machine's host name, from which k3s derives the node's name.
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().to_lowercase()
+}
+
 /// Whether `url` is the client URL of this board or of one of `boards`.
 pub fn names_a_board(url: &str, boards: &[&Board]) -> bool {
     let authority = url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or_default();

@@ -11,21 +11,27 @@
 //! drop_in.rs       the files in which Bramble selects a datastore
 //! elections.rs     the leader election settings of a sole server
 //! follow.rs        gives k3s the service's new endpoints and certificates
+//! node.rs          what the store holds about a node
 //! record.rs        the version and flags that backups carry
+//! files.rs         the files that they carry
+//! coverage.rs      whether they have everything
 //! snapshots.rs     translates the settings of k3s's etcd snapshots
 //! journal.rs       the record of an unfinished `k3s switch` or `k3s leave`
 //! handover.rs      the same for several servers
 //! ```
 
 pub mod config;
+mod coverage;
 pub mod datastore;
 pub mod drop_in;
 pub mod elections;
 pub mod facts;
+pub mod files;
 mod follow;
 pub mod handover;
 pub mod installation;
 pub mod journal;
+pub mod node;
 pub mod record;
 pub mod report;
 pub mod snapshots;
@@ -35,7 +41,7 @@ pub mod token;
 pub use config::{Origin, Settings};
 pub use datastore::Datastore;
 pub use facts::{K3sFacts, StoreKind, carried_files};
-pub use follow::{follow, follow_loopback_tls};
+pub use follow::{connect, follow};
 pub use handover::{Handover, LogEnd, Stage};
 pub use installation::{Installation, Role};
 pub use journal::{Direction, Journal};

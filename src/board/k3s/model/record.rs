@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 
 use serde::{Deserialize, Serialize};
 
-use super::config::{Origin, Settings};
+use super::config::Settings;
 use super::drop_in;
-use super::installation::Installation;
+use super::installation::{Installation, host_name};
 use crate::backup::Attachment;
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::Tuning;
@@ -18,25 +18,26 @@ use crate::terminal::{Result, failure};
 /// The path under which backups carry the record. No such file exists on a board.
 pub const PATH: &str = "/var/lib/rancher/k3s/server/bramble-installation.json";
 const FORMAT_VERSION: u32 = 1;
-/// The settings that another server must not copy. A star matches any ending.
-const PER_NODE: &str =
-    "advertise-address bind-address cluster-init config* data-dir datastore-* etcd-* flannel-iface i node-* server token* url";
-/// The shared settings that must not reach a terminal.
-const SECRET: [&str; 2] = ["agent-token", "vpn-auth"];
 
 /// The record. One from a backup is untrusted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K3sRecord {
     version: u32,
     /// As `v1.34.1+k3s1`.
-    k3s_version: Option<String>,
+    pub k3s_version: Option<String>,
     /// The unit's flags, each in one word.
-    flags: Vec<String>,
-    variables: BTreeMap<String, String>,
+    pub flags: Vec<String>,
+    pub variables: BTreeMap<String, String>,
     pub server_dir: PathBuf,
     /// Whether the store has no other member, so that any board that restores it succeeds this one.
     pub is_single: bool,
     pub tuning: Tuning,
+    /// Release 0.5.0 neither writes nor reads this field and the next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_name: Option<String>,
+    /// The names of the unit's other variables, and the paths of the files that were beyond the limits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
 }
 
 impl K3sRecord {
@@ -47,16 +48,25 @@ impl K3sRecord {
             ["datastore-", "token=", "token-file=", "t="].iter().any(|start| flag.trim_start_matches('-').starts_with(start))
         };
         let own = drop_in::unit_variables().unwrap_or_default();
-        let variables = k3s.settings.environment.iter().filter(|variable| is_passed_on(&variable.0) && !own.contains(variable));
+        let variables = k3s.settings.environment.iter().filter(|variable| !own.contains(variable));
+        let (variables, others): (Vec<_>, Vec<_>) = variables.cloned().partition(|(name, _)| is_passed_on(name));
+        // The flags already have the value of a variable in the command line.
+        let is_expanded = |name: &str| k3s.unit.as_ref().is_some_and(|unit| unit.property("ExecStart").contains(name));
         K3sRecord {
             version: FORMAT_VERSION,
             k3s_version: k3s.settings.program().ok().and_then(version_of),
             flags: command.iter().filter(|word| word.starts_with('-') && !is_provided(word)).cloned().collect(),
-            variables: variables.cloned().collect(),
+            variables: variables.into_iter().collect(),
             server_dir: k3s.settings.server_dir(),
             is_single: service.config.initial_cluster.len() <= 1,
             // A cluster's store stays closed on a new card too, until the board has its folder again.
             tuning: Tuning { tls: service.tuning.tls || service.boards.is_some(), ..service.tuning.clone() },
+            host_name: Some(host_name()),
+            left_out: others
+                .into_iter()
+                .map(|(name, _)| name)
+                .filter(|name| !name.starts_with("K3S_") && !is_expanded(name))
+                .collect(),
         }
     }
 
@@ -66,34 +76,24 @@ impl K3sRecord {
         serde_json::from_slice(file.contents()).ok().filter(|record: &K3sRecord| record.version == FORMAT_VERSION)
     }
 
-    /// Splits the `settings` that other servers share into a record without secrets, and a configuration file with the rest. The keys
-    /// of files stay in a file, because k3s tolerates unknown ones only there.
-    pub fn for_further_server(mut self, settings: &Settings) -> (K3sRecord, String) {
-        let mut file = String::new();
-        self.flags.clear();
-        let mut names = settings.flag_names();
-        names.extend(SECRET);
-        for name in names.into_iter().filter(|name| is_shared(name)) {
-            let list = settings.list(name, None);
-            let values = Vec::from_iter(list.iter().map(|setting| setting.value.as_str()));
-            if list.iter().all(|setting| setting.origin == Origin::Flag && !SECRET.contains(&name)) {
-                self.flags.extend(values.iter().map(|value| format!("--{name}={value}")));
-            } else {
-                let quoted = Vec::from_iter(values.iter().map(crate::json::to_string));
-                let value = if let [only] = &quoted[..] { only.clone() } else { format!("[{}]", quoted.join(", ")) };
-                file += &format!("{name}: {value}\n");
-            }
+    /// The settings of the recorded server, whose configuration is among `files`.
+    pub fn settings(&self, files: &[Attachment]) -> Result<Settings> {
+        Settings::of_files(&self.flags, &Vec::from_iter(self.variables.clone()), files)
+    }
+
+    /// The owner's step if k3s would register this machine as another node than the recorded one.
+    pub fn host_name_step(&self, files: &[Attachment]) -> Option<String> {
+        let settings = self.settings(files).ok()?;
+        let node = settings.node_name(self.host_name.as_ref()?);
+        let host = host_name();
+        if settings.node_name(&host) == node {
+            return None;
         }
-        self.variables.retain(|variable, _| {
-            let name = variable.strip_prefix("K3S_").map(|name| name.to_lowercase().replace('_', "-"));
-            name.is_none_or(|name| is_shared(&name) && !SECRET.contains(&name.as_str()))
-        });
-        for (_, url) in self.variables.iter_mut().filter(|(name, _)| name.to_ascii_uppercase().ends_with("_PROXY")) {
-            if let Some(end) = url.rfind('@') {
-                url.replace_range(url[..end].find("//").map_or(0, |at| at + 2)..end, "USER:PASSWORD");
-            }
-        }
-        (self, file)
+        Some(format!(
+            "This host is called {host}, but the node is {node}, and local volumes are bound to that name. Before k3s starts, \
+             correct /etc/hosts, and run: sudo hostnamectl set-hostname {}",
+            shell_argument(&node)
+        ))
     }
 
     /// The record as a carried file.
@@ -113,10 +113,6 @@ impl K3sRecord {
     }
 }
 
-fn is_shared(name: &str) -> bool {
-    !PER_NODE.split(' ').any(|own| own.strip_suffix('*').map_or(name == own, |start| name.starts_with(start)))
-}
-
 /// Whether k3s's installer writes this variable to the unit's file, and the record needs it.
 fn is_passed_on(name: &str) -> bool {
     let is_known = name.starts_with("K3S_") || name.starts_with("CONTAINERD_") || name.to_ascii_uppercase().ends_with("_PROXY");
@@ -125,7 +121,7 @@ fn is_passed_on(name: &str) -> bool {
 }
 
 /// The program prints `k3s version v1.34.1+k3s1 (COMMIT)`.
-fn version_of(program: &str) -> Option<String> {
+pub fn version_of(program: &str) -> Option<String> {
     let output = Command::new("timeout").args(["20", program, "--version"]).stdin(Stdio::null()).output().ok()?;
     String::from_utf8_lossy(&output.stdout).split_whitespace().nth(2).filter(|word| word.starts_with('v')).map(str::to_owned)
 }
@@ -148,19 +144,8 @@ mod tests {
     fn format_1_is_read_and_written() {
         assert_eq!(parse(FORMAT_1).unwrap().to_file().unwrap().contents(), FORMAT_1.as_bytes());
         assert_eq!(parse(&FORMAT_1.replace(":1,", ":2,")), None);
-    }
-
-    #[test]
-    fn further_server_gets_secrets_and_the_keys_of_files_in_a_file() {
-        let main = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&main, "disable: [a, b]\nnode-name: pi1").unwrap();
-        let variables = [("K3S_AGENT_TOKEN", "hush"), ("HTTP_PROXY", "http://me:hush@proxy")].map(|(a, b)| (a.into(), b.into()));
-        let command = format!("/k3s server -c {} -i 10.0.0.1 --vpn-auth hush --tls-san x", main.path().display());
-        let settings = Settings::of(&command, &variables).unwrap();
-        let (record, file) = K3sRecord { variables: variables.into(), ..parse(FORMAT_1).unwrap() }.for_further_server(&settings);
-        assert_eq!(record.flags, ["--tls-san=x"]);
-        assert_eq!(Vec::from_iter(record.variables.values()), ["http://USER:PASSWORD@proxy"]);
-        assert_eq!(file, "agent-token: \"hush\"\ndisable: [\"a\", \"b\"]\nvpn-auth: \"hush\"\n");
+        let extended = FORMAT_1.replace("}}}", r#"}},"host_name":"pi1","left_out":["GOGC"]}"#);
+        assert_eq!(parse(&extended).unwrap().to_file().unwrap().contents(), extended.as_bytes());
     }
 
     #[test]

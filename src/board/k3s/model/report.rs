@@ -1,5 +1,6 @@
 //! Shows the state of this board's k3s: to the server for its status page, and to the owner.
 
+use super::coverage;
 use super::facts::{K3sFacts, carried_files};
 use super::handover::{Handover, UNFINISHED};
 use super::installation::{Installation, Role};
@@ -26,12 +27,20 @@ impl Assessment {
     pub fn take() -> Result<Assessment> {
         access::check_is_root("only root can read k3s's settings")?;
         let service = Service::inspect()?;
-        let facts = Installation::read().map(|k3s| K3sFacts::ask(&k3s, &service));
-        let mut report = facts.as_ref().map_or_else(unreadable, state::assess);
+        let board = Installation::read().map(|k3s| (K3sFacts::ask(&k3s, &service), k3s));
+        let mut report = board.as_ref().map_or_else(unreadable, |(facts, _)| state::assess(facts));
+        if let Ok((facts, k3s)) = &board
+            && facts.runs_on_store()
+            && facts.carries_settings()
+            && facts.unfinished.is_none()
+            && service.config.backups.is_some()
+        {
+            report.findings.extend(coverage::check(k3s, &service.config.dirs().carried_files()));
+        }
         if let Ok(Some(record)) = Handover::read() {
             report.findings = vec![state::finding("switch-unfinished", UNFINISHED, &record.command_line())];
         }
-        Ok(Assessment { report, facts: facts.ok(), service })
+        Ok(Assessment { report, facts: board.ok().map(|(facts, _)| facts), service })
     }
 
     /// The lines of `k3s status`, each with its label.
@@ -126,7 +135,10 @@ pub fn print_installer_step(record: Option<&K3sRecord>, service: &Service) {
     let installed =
         Installation::read().ok().filter(|k3s| k3s.unit.is_some()).map(|k3s| K3sRecord::of(&k3s, service).installer_line());
     match (record.map(K3sRecord::installer_line), installed) {
-        (Some(line), None) => println_escaped!("Then install k3s as it was: {line}"),
+        (Some(line), None) => {
+            print_lines("", record.and_then(|record| record.host_name_step(&carried_files(service))));
+            println_escaped!("Then install k3s as it was: {line}");
+        }
         (Some(line), Some(installed)) if line != installed => {
             println_escaped!("Warning: this cluster's k3s had another version or other flags. To install that one: {line}");
         }

@@ -56,6 +56,11 @@ impl Token {
         let ca_hash = str::from_utf8(text).ok().and_then(|text| Some(text.strip_prefix("K10")?.split_once("::")?.0.to_owned()));
         Some(Token { key: bootstrap_key(text), ca_hash })
     }
+
+    /// Whether both have the same password or, as after a rotation, the same CA.
+    pub fn is_of_same_cluster(&self, other: &Token) -> bool {
+        self.key == other.key || self.ca_hash.is_some() && self.ca_hash == other.ca_hash
+    }
 }
 
 impl Tokens {

@@ -85,7 +85,7 @@ fn serve() -> Result<()> {
             }
             AgentRequest::Invite => respond(invitation::issue()),
             AgentRequest::Accept(invitation) => {
-                respond(operation::run(Kind::Servers, None, invocation, |_| invitation::accept(invitation)))
+                respond(operation::run(Kind::Servers, None, invocation, |operation| invitation::accept(&invitation, operation)))
             }
             AgentRequest::Claim if !has_claimed => {
                 has_claimed = true;

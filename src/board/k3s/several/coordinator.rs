@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::plan::{self, Round, SERVERS};
-use super::protocol::{AgentRequest, Report, Step, argument};
+use super::protocol::{AgentRequest, Report, Step};
 use super::session::Session;
 use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::facts::Survey;
@@ -45,7 +45,7 @@ pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: 
     }
     let mut roster = Roster::default();
     boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(misuse)?;
-    let arguments = Vec::from_iter(boards.iter().map(argument));
+    let arguments = Vec::from_iter(boards.iter().map(Board::argument));
     let mut coordinator = Coordinator::inspect(&boards, goal, options, timeout).map_err(CommandError::unchanged)?;
     let Some((first, _)) = plan::next(&coordinator.reports, goal).map_err(failure)? else {
         println_lossy!("k3s already uses {} on these servers.", datastore(goal));
@@ -76,7 +76,7 @@ impl<'a> Coordinator<'a> {
             let mut session = Session::open(&options.ssh, board)?;
             coordinator
                 .reports
-                .push(session.call(&AgentRequest::Inspect { boards: boards.iter().map(argument).collect(), this })?);
+                .push(session.call(&AgentRequest::Inspect { boards: boards.iter().map(Board::argument).collect(), this })?);
             coordinator.sessions.push(session);
         }
         plan::check(&Vec::from_iter(boards.iter().map(|board| board.name.as_str())), &coordinator.reports, goal)?;

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::inspect::{lock_held_etcd, propose};
-use super::protocol::argument;
 use crate::backup::{Encoding, SnapshotWriter, Target, save};
 use crate::board::cluster::member::install;
 use crate::board::cluster::pki::certificates;
-use crate::board::cluster::pki::roster::Roster;
+use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::disk::relocate_without_store;
 use crate::board::k3s::model::datastore::is_tombstone;
 use crate::board::k3s::model::facts::{self, API_SERVERS};
+use crate::board::k3s::model::installation::host_name;
 use crate::board::k3s::model::{Datastore, Handover, Installation, LogEnd, Role, Settings, Stage, handover};
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::rollback::rename;
@@ -75,7 +75,7 @@ pub fn prepare(record: &mut Handover, files: &[(String, String)]) -> Result<()> 
         folder::write(&dir.join(name), text)?;
     }
     certificates::check(&dir)?;
-    record.boards = Roster::read(&dir)?.0.boards.iter().map(argument).collect();
+    record.boards = Roster::read(&dir)?.0.boards.iter().map(Board::argument).collect();
     record.ca = crc32c(folder::read(&dir.join(CA_CERT))?.as_bytes());
     record.enter(Stage::Prepared)
 }
@@ -187,8 +187,7 @@ fn has_written(service: &Service, settings: &Settings, revision: i64) -> bool {
         let mut named = ["advertise-address", "node-external-ip"].into_iter().flat_map(|name| settings.list(name, None));
         address.parse().is_ok_and(is_local) || named.any(|setting| setting.value.split(',').any(|own| own == address))
     };
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let node = settings.get("node-name").map_or(host.trim(), |name| &name.value).to_lowercase();
+    let node = settings.node_name(&host_name());
     renewed(API_SERVERS).iter().any(is_own)
         || renewed(&format!("/registry/leases/kube-node-lease/{node}")).iter().any(String::is_empty)
 }

@@ -1,31 +1,102 @@
-//! After `cluster init` and `cluster add`, prepares the boards without k3s to become further servers.
+//! After a cluster command, gives the new cards the description of another board.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use super::invitation::Invitation;
 use super::protocol::AgentRequest;
 use super::session::Session;
 use crate::board::cluster::coordinator::Surveyed;
+use crate::board::cluster::coordinator::plan::Command;
 use crate::board::remote::ssh::Ssh;
-use crate::terminal::CommandError;
+use crate::terminal::{CommandError, Result};
 
-/// Copies a server's token to those of the boards `names` that have no k3s, and prints the installer's line. A failure is only a warning.
-pub fn invite(boards: &Surveyed, names: &[&str], ssh: &Ssh) {
-    let guests = Vec::from_iter(boards.others.iter().filter(|board| names.contains(&board.name.as_str())));
-    let (Some(server), Some(_)) = (boards.k3s_servers.first(), guests.first()) else { return };
-    let warn = |error: CommandError| println_escaped!("Warning: cannot pass k3s's token on: {error}.");
-    let invitation: Invitation = match Session::open(ssh, server).and_then(|mut session| session.call(&AgentRequest::Invite)) {
+/// Invites the boards that `command` has set up, and prints their installers' lines. The cluster works without that, so a failure is
+/// only a warning.
+pub fn invite(command: &Command, boards: &[Surveyed], ssh: &Ssh) {
+    let mut hosts = Vec::from_iter(boards.iter().filter(|found| can_invite(command, found)));
+    hosts.sort_by_key(|Surveyed { was_member, traits, .. }| {
+        Reverse((*was_member, traits.has_settings, traits.has_destination, traits.is_server))
+    });
+    let Some(best) = hosts.first() else { return };
+    let is_source = |found: &Surveyed| found.board == best.board && !lacks_destination(found, &hosts);
+    let guests = Vec::from_iter(boards.iter().filter(|found| !is_source(found) && is_guest(command, found, &hosts)));
+    if guests.is_empty() {
+        return;
+    }
+    let invitation = match gather(&hosts, ssh) {
         Ok(invitation) => invitation,
-        Err(error) => return warn(error),
+        Err(error) => return warn(&error),
     };
-    let mut ready = Vec::new();
-    for board in guests {
+    let mut ready: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for Surveyed { board, .. } in guests {
         match Session::open(ssh, board).and_then(|mut session| session.call(&AgentRequest::Accept(invitation.clone()))) {
-            Ok(true) => ready.push(board.name.as_str()),
-            Ok(false) => {}
-            Err(error) => warn(error),
+            Ok(Some(line)) => ready.entry(line).or_default().push(&board.name),
+            Ok(None) => {}
+            Err(error) => warn(&error),
         }
     }
-    if !ready.is_empty() {
-        println_lossy!("k3s's token is in place on {}. To make such a board a further server, run there:", ready.join(", "));
-        println_escaped!("  {}", invitation.installer_line);
+    for (line, names) in ready {
+        println_lossy!("k3s's token is in place on {}. To make such a board a server, run there:", names.join(", "));
+        println_escaped!("  {line}");
     }
+}
+
+fn can_invite(command: &Command, found: &Surveyed) -> bool {
+    let has_something = found.traits.is_server || found.traits.has_settings || found.traits.has_destination;
+    has_something && !is_named(command, found)
+}
+
+/// A command that names boards invites them again when it is repeated. `sync` invites those that may lack what the `hosts` have.
+fn is_guest(command: &Command, found: &Surveyed, hosts: &[&Surveyed]) -> bool {
+    let is_new = !found.was_member || !found.traits.is_server;
+    let lacks_settings = hosts.iter().any(|host| host.traits.has_settings) && !found.traits.has_settings;
+    match command {
+        Command::Init(_) => true,
+        Command::Sync(_) => is_new || lacks_settings || lacks_destination(found, hosts),
+        _ => is_named(command, found),
+    }
+}
+
+fn lacks_destination(found: &Surveyed, hosts: &[&Surveyed]) -> bool {
+    !found.traits.has_destination && hosts.iter().any(|host| host.traits.has_destination)
+}
+
+fn is_named(command: &Command, found: &Surveyed) -> bool {
+    match command {
+        Command::Add(boards) => boards.iter().any(|board| board.name == found.board.name),
+        Command::Replace { dead, successor, .. } => *successor.as_ref().map_or(dead, |board| &board.name) == found.board.name,
+        _ => false,
+    }
+}
+
+/// The invitation of the first of `hosts` that describes a k3s server, or else of the first that responds. The
+/// destination may be that of another.
+fn gather(hosts: &[&Surveyed], ssh: &Ssh) -> Result<Invitation> {
+    let ask = |host: &Surveyed| Session::open(ssh, &host.board)?.call::<Invitation>(&AgentRequest::Invite);
+    let mut chosen = ask(hosts[0]);
+    for host in &hosts[1..] {
+        match &mut chosen {
+            Err(_) => chosen = ask(host),
+            Ok(first) => {
+                let adds_k3s = !first.has_k3s && host.traits.is_server;
+                let adds_destination = first.destination.is_none() && host.traits.has_destination;
+                if (adds_k3s || adds_destination)
+                    && let Ok(mut other) = ask(host)
+                {
+                    if adds_k3s {
+                        std::mem::swap(first, &mut other);
+                    }
+                    first.destination = first.destination.take().or(other.destination);
+                }
+            }
+        }
+    }
+    chosen
+}
+
+fn warn(error: &CommandError) {
+    println_escaped!(
+        "Warning: cannot pass k3s's token and the settings on: {error}. Once that is corrected, run this command again."
+    );
 }

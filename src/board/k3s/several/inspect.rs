@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::protocol::{Membership, Report, Server, argument};
+use super::protocol::{Membership, Report, Server};
 use crate::board::backup::installed_destination;
 use crate::board::cluster::member::install::check_is_this_board;
 use crate::board::cluster::pki::roster::Board;
@@ -45,7 +45,7 @@ pub fn record() -> Result<Handover> {
         return Ok(record);
     }
     Ok(match Service::inspect()?.boards {
-        Some((roster, _)) => Handover::new(Direction::Leave, roster.boards.iter().map(argument).collect()),
+        Some((roster, _)) => Handover::new(Direction::Leave, roster.boards.iter().map(Board::argument).collect()),
         None => Handover::new(Direction::Switch, Vec::new()),
     })
 }

@@ -9,8 +9,8 @@
 //! inspect.rs      a board's report
 //! enter.rs        its steps towards Bramble
 //! leave.rs        its steps towards etcd
-//! grow.rs         prepares further servers after `cluster init` and `cluster add`
-//! invitation.rs   the token and the installer line for them
+//! grow.rs         chooses the boards that get the settings of another after a cluster command
+//! invitation.rs   passes them on
 //! ```
 //!
 //! Any two members of three are a quorum, so no single rename commits. Instead, k3s is held down on every board while more than one

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::invitation::Invitation;
-use crate::board::cluster::pki::roster::Board;
 use crate::board::k3s::model::{Direction, Handover, Stage};
 use crate::terminal::CommandError;
 
@@ -103,9 +102,9 @@ pub enum AgentRequest {
         step: Step,
         wait_secs: u64,
     },
-    /// Returns an invitation for a further server.
+    /// Returns an invitation for another board.
     Invite,
-    /// Returns whether the board can become one, and now has the token.
+    /// Returns the installer's line, if the board can now become a k3s server.
     Accept(Invitation),
 }
 
@@ -153,9 +152,4 @@ pub struct Membership {
     /// A checksum of k3s's CA and encryption keys.
     pub keys: Option<u32>,
     pub api_servers: usize,
-}
-
-/// A board as the command line names it.
-pub fn argument(board: &Board) -> String {
-    format!("{}={}", board.name, board.addresses.join(","))
 }

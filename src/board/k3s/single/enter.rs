@@ -46,6 +46,9 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
         carry_out(node, &proposal, request.timeout)?;
     } else {
         println_lossy!("k3s is already set to use Bramble.");
+        if let (false, Some(record)) = (node.facts.is_installed(), K3sRecord::find(&carried_files(&node.service))) {
+            print_installer_line(&record);
+        }
         if is_wanted && node.facts.runs_on_store() && needs_tombstone(node) && operation.agree(&Plan::default())? {
             sqlite::retire(&node.k3s.sqlite_path())?;
         }
@@ -104,7 +107,8 @@ fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<
     let previous = node.service.tuning.clone();
     // A k3s that starts replaces this record.
     let has_cluster = matches!(proposal.step, Switch::Select | Switch::Continue(_)) && node.facts.store.bootstrap_key.is_some();
-    let record = if has_cluster { K3sRecord::find(&carried_files(&node.service)) } else { None };
+    let record =
+        if has_cluster { proposal.files.record().or_else(|| K3sRecord::find(&carried_files(&node.service))) } else { None };
     journal.save()?;
     let started = match prepare(node, proposal, &mut journal).and_then(|()| commit(node, proposal, &journal)) {
         Err(error) if !has_worked => return Err(release::recover(node, journal, error)),
@@ -220,9 +224,7 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
     let revision = service.start_for_revision()?;
     match (node.facts.is_installed(), record) {
         (false, None) => println_lossy!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
-        (false, Some(record)) => {
-            println_escaped!("k3s will use Bramble. Next, install it as it was: {}", record.installer_line())
-        }
+        (false, Some(record)) => print_installer_line(record),
         (true, _) => report::print_installer_step(record, service),
     }
     if service.boards.is_none() && service.config.initial_cluster.len() > 1 {
@@ -241,6 +243,10 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
             Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).remedy("see `sudo journalctl -u k3s`"))
         }
     }
+}
+
+fn print_installer_line(record: &K3sRecord) {
+    println_escaped!("k3s will use Bramble. Next, install it as it was: {}", record.installer_line());
 }
 
 /// Before an installation, a playbook may still want to create k3s's directory itself.

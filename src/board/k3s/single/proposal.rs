@@ -9,7 +9,7 @@ use super::plan::{self, Own, Switch, refused};
 use super::sqlite;
 use crate::backup::{Placement, Staging};
 use crate::board::backup::Resumption;
-use crate::board::description::{Files, Incoming};
+use crate::board::description::{self, Files, Incoming};
 use crate::board::disk::Place;
 use crate::board::k3s::model::state::{self, SWITCH};
 use crate::board::k3s::model::{Datastore, Snapshots, StoreKind, carried_files};
@@ -52,8 +52,8 @@ impl Proposal {
         let mut proposal = Proposal::for_store(node, &step, wishes, asks)?;
         if matches!(step, Switch::Continue(_)) {
             let bootstrap = node.store.as_ref().and_then(|store| store.bootstrap.as_ref());
-            proposal.files =
-                Files::for_k3s(&node.k3s, Incoming { carried: &carried_files(&node.service), bootstrap, is_same_node: true })?;
+            let description = &description::for_this_board(&carried_files(&node.service), true, None)?;
+            proposal.files = Files::for_k3s(&node.k3s, &node.service, Incoming { description, bootstrap })?;
         }
         if node.facts.store.kind != StoreKind::Shared {
             proposal.describe_access(node);
