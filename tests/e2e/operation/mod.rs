@@ -5,6 +5,7 @@ mod dead_hardware;
 mod etcd_snapshots;
 mod interrupted;
 mod login;
+mod new_card;
 mod purge;
 mod servers;
 mod site;

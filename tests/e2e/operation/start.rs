@@ -52,9 +52,8 @@ impl Start {
             }
             Start::NewCard => {
                 Start::Switched.set_up(site);
-                site.ok("bramble backup /mnt/usb; ./k3s uninstall; systemctl stop bramble");
-                site.ok("rm -rf /var/lib/* /etc/bramble-* /etc/systemd/system/* /run/bramble-*");
-                site.ok("systemctl daemon-reload; systemctl start bramble");
+                site.ok("bramble backup /mnt/usb");
+                wipe_card(site, 1);
             }
             Start::Etcd => {
                 site.on_all("systemctl disable --now bramble");
@@ -78,6 +77,14 @@ impl Start {
             }
         }
     }
+}
+
+/// Leaves a server with only the package and its disks.
+pub fn wipe_card(site: &Site, number: u8) {
+    let script = "./k3s uninstall; systemctl stop bramble
+        rm -rf /var/lib/* /etc/bramble-* /etc/default/bramble /etc/systemd/system/* /run/bramble-*
+        systemctl daemon-reload; systemctl start bramble";
+    site.run_on(number, script).success();
 }
 
 /// Installs k3s on both boards, with a new embedded etcd.

@@ -1,0 +1,96 @@
+//! A new card gets the description of its server from a backup, or from another board.
+
+use super::site::{BOARDS, Site};
+use super::start::{Start, wipe_card};
+
+const SERVER: &str = "/var/lib/rancher/k3s/server";
+const KEY: &str = "/var/lib/rancher/k3s/server/cred/encryption-config.json";
+const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
+const QUOTA: &str = "ETCD_QUOTA_BACKEND_BYTES=3000000000";
+
+/// The changes that an owner makes some time after the switch.
+fn customise(site: &Site, number: u8) {
+    let script = format!(
+        "mkdir -p {SERVER}/cred /etc/rancher/node /etc/default; echo key >{KEY}; echo policy >{SERVER}/audit.yaml
+        echo pi{number} >/etc/rancher/node/password; chmod 600 {SERVER}/token
+        printf '%s\\n' 'node-ip: 10.79.0.{number}' 'kube-apiserver-arg: audit-policy-file={SERVER}/audit.yaml' >{CONFIG}
+        printf '%s\\n' {QUOTA} ETCD_LOG_OUTPUTS=stderr >/etc/default/bramble"
+    );
+    site.run_on(number, &script).success();
+}
+
+#[track_caller]
+fn assert_is_customised(site: &Site, number: u8) {
+    let script = format!(
+        "grep -q {QUOTA} /proc/$(cat /run/service/pid)/environ; grep -q audit {CONFIG}
+        test {KEY} -ot {CONFIG}; stat -c %a {KEY} {SERVER}/token; cat {KEY} {SERVER}/audit.yaml"
+    );
+    assert_eq!(site.run_on(number, &script).success(), "600\n600\nkey\npolicy\n");
+}
+
+#[test]
+fn system_restore_brings_back_the_latest_description() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok("bramble backup /mnt/usb; sed -i s/v1.34.1/v1.35.0/ k3s");
+    customise(&site, 1);
+    site.ok(&format!("echo ca >/etc/oidc.crt; echo 'kube-apiserver-arg+: oidc-ca-file=/etc/oidc.crt' >{CONFIG}.d/oidc.yaml"));
+    site.ok(&format!("touch -d '1 hour ago' {KEY}"));
+    site.run("bramble k3s status | grep 'lack the current key'").success();
+    site.ok("bramble backup --refresh-files");
+    site.eventually("bramble snapshot files /mnt/usb | grep audit.yaml");
+    site.prints("bramble k3s status", &["put /etc/oidc.crt back yourself"]);
+
+    site.ok("systemctl stop k3s; systemctl stop bramble; rm -r /var/lib/bramble/member; bramble restore --yes");
+    assert_is_customised(&site, 1);
+
+    wipe_card(&site, 1);
+    let phrases = ["v1.35.0", "needs them: ETCD_LOG_OUTPUTS", "set-hostname", "bramble-restore/files/etc/oidc.crt"];
+    site.prints("rm /etc/oidc.crt; unshare -u sh -c 'hostname renamed; bramble restore /mnt/usb --yes'", &phrases);
+    assert_is_customised(&site, 1);
+    site.ok(&format!("grep node-ip {CONFIG}; test ! -e /etc/oidc.crt; ./k3s install --cluster-init=true"));
+    site.assert_has_reached("bramble");
+}
+
+#[test]
+fn system_description_names_no_directory_of_another_program() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(&format!("cp -r {SERVER} /mnt/ssd; echo data-dir: /mnt/ssd >{CONFIG}; bramble backup /mnt/usb"));
+    wipe_card(&site, 1);
+    site.ok("rm -r /mnt/ssd/server; mkdir -p /mnt/ssd/server/tls");
+    site.prints("bramble restore /mnt/usb --yes", &["no directory of k3s"]);
+    assert_eq!(site.ok("ls /mnt/ssd/server"), "tls\n");
+}
+
+#[test]
+fn system_cluster_returns_with_one_restore_and_its_printed_command() {
+    let Some(site) = Start::Cluster.boot() else { return };
+    for number in [1, 2] {
+        customise(&site, number);
+    }
+    site.on_all("bramble backup /mnt/usb --yes");
+    for number in [1, 2] {
+        wipe_card(&site, number);
+    }
+    let init = format!("bramble cluster init {BOARDS} --ssh");
+    site.prints("bramble restore /mnt/usb --yes", &[&init]);
+    site.prints(&format!("rm -r bramble-cluster; {init}"), &["token is in place on pi2", "get.k3s.io"]);
+    assert_is_customised(&site, 2);
+    site.run_on(2, &format!("grep 10.79.0.2 {CONFIG}; grep pi2 /etc/rancher/node/password; bramble backup | grep /mnt/usb"))
+        .success();
+    site.on_all("./k3s install --server=https://10.79.0.1:6443");
+    site.assert_has_reached("bramble");
+}
+
+#[test]
+fn system_added_board_gets_neither_the_address_nor_the_disk_of_another() {
+    let Some(site) = Start::Switched.boot() else { return };
+    customise(&site, 1);
+    site.ok("bramble backup /mnt/usb");
+    site.run_on(2, "umount /mnt/usb /mnt/ssd /mnt").success();
+    site.prints(&format!("bramble cluster init {BOARDS} --ssh --yes"), &["node-ip", "where this one has no disk"]);
+    assert_is_customised(&site, 2);
+    assert_eq!(site.run_on(2, &format!("ls /etc/rancher; wc -l <{CONFIG}")).success(), "k3s\n1\n");
+
+    site.run_on(2, "mount -t tmpfs none /mnt; mkdir /mnt/usb; mount -t tmpfs none /mnt/usb").success();
+    site.prints("bramble cluster sync --ssh", &["now go to /mnt/usb/bramble"]);
+}
