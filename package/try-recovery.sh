@@ -11,13 +11,15 @@ package=$(realpath "${1:?usage: try-recovery.sh PACKAGE.deb [DESTINATION...]}")
 kube=$(realpath "${KUBE_BIN:-$(dirname "$0")/../tests/oracle/bin}")
 # shellcheck source=package/container.sh
 . "$(dirname "$0")/container.sh"
+# shellcheck source=tests/lab/bucket.sh
+. "$(dirname "$0")/../tests/lab/bucket.sh"
 
 destinations=("${@:2}")
 ((${#destinations[@]})) || destinations=(directory seaweedfs rclone)
 for destination in "${destinations[@]}"; do
     case $destination in
     directory) ;;
-    seaweedfs) weed=$(command -v "${WEED:-weed}") || fail "install SeaweedFS, or set WEED" ;;
+    seaweedfs) command -v "${WEED:-weed}" >/dev/null || fail "install SeaweedFS, or set WEED" ;;
     rclone) rclone=$(command -v "${RCLONE:-rclone}") || fail "install rclone, or set RCLONE" ;;
     *) fail "unknown destination $destination: use directory, seaweedfs or rclone" ;;
     esac
@@ -41,18 +43,9 @@ use_bucket() {
     identity=(--identity /laptop/key.txt)
 }
 
-create_bucket() {
-    echo 's3.bucket.create -name backups' | timeout 10 "$weed" shell -master="$HOST_ADDRESS:9333" | grep -q created
-}
-
 start_seaweedfs() {
-    mkdir "$box/seaweedfs"
-    printf '{"identities": [{"name": "pi", "credentials": [{"accessKey": "board", "secretKey": "%s"}], "actions": ["Admin"]}]}' \
-        "$secret" >"$box/s3.json"
-    "$weed" server -ip="$HOST_ADDRESS" -dir="$box/seaweedfs" -s3 -s3.config="$box/s3.json" -master.volumeSizeLimitMB=64 \
-        -master.telemetry=false &>"$box/seaweedfs.log" &
-    use_bucket 8333
-    until_true "it has a bucket" create_bucket
+    serve_bucket "$secret"
+    use_bucket $BUCKET_PORT
 }
 
 start_rclone() {
