@@ -52,7 +52,8 @@ start_etcd() {
     local tls=$server/tls/etcd
     local members=$etcd_name=$peer_url
     local state=new
-    install -D -m 600 $pki/ca.crt "$tls/server-ca.crt"
+    mkdir -p "$tls"
+    install -m 600 $pki/ca.crt "$tls/server-ca.crt"
     install -m 600 $pki/node.crt "$tls/client.crt"
     install -m 600 $pki/node.key "$tls/client.key"
     rm -f "$server/db/reset-flag"
@@ -109,15 +110,42 @@ kubectl() {
     /lab/kube/kubectl --server=https://127.0.0.1:6443 --certificate-authority=$pki/ca.crt --token=admin "$@"
 }
 
+# Prints kube-apiserver's flags for the owner's settings. A k3s that gets `secrets-encryption` after its first start generates a key,
+# but does not save it in the datastore.
+apiserver_flags() {
+    local key=$server/cred/encryption-config.json
+    values kube-apiserver-arg | sed 's/^/--/'
+    [ "$(setting secrets-encryption)" = true ] || return 0
+    [ -e "$key" ] || cat >"$key" <<END
+{"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": [{"resources": ["secrets"],
+"providers": [{"aescbc": {"keys": [{"name": "aescbckey", "secret": "$(head -c 32 /dev/urandom | base64)"}]}}, {"identity": {}}]}]}
+END
+    echo "--encryption-provider-config=$key"
+}
+
+# A node needs an address of its own machine, and the password with which its name was first registered.
+register_node() {
+    local secret=$HOSTNAME.node-password.k3s
+    local hash known
+    [[ $(setting node-ip) =~ ^($node_ip)?$ ]] || { echo "node-ip is not an address of this machine" && exit 1; }
+    hash=$(sha256sum </etc/rancher/node/password | cut -c1-64)
+    until known=$(kubectl -n kube-system get secret "$secret" -o 'jsonpath={.data.hash}'); do
+        kubectl -n kube-system create secret generic "$secret" --from-literal="hash=$hash" || sleep 0.5
+    done
+    [ "$(base64 -d <<<"$known")" = "$hash" ] || { echo "the node's password does not match the Secret $secret" && exit 1; }
+}
+
 start_apiserver() {
-    local store
+    local store extra
+    mapfile -t extra < <(apiserver_flags)
     mapfile -t store < <(sed 's/^--endpoints/--etcd-servers/; s/^--cacert/--etcd-cafile/; s/^--\(cert\|key\)=/--etcd-\1file=/' /run/k3s/flags)
     echo admin,admin,admin,system:masters >/run/k3s/tokens.csv
     env -u NOTIFY_SOCKET /lab/kube/kube-apiserver "${store[@]}" --etcd-compaction-interval=5s --bind-address=127.0.0.1 --advertise-address="$node_ip" \
         --service-cluster-ip-range=10.96.0.0/16 --tls-cert-file=$pki/node.crt --tls-private-key-file=$pki/node.key \
         --token-auth-file=/run/k3s/tokens.csv --authorization-mode=RBAC --service-account-issuer=https://kubernetes.default.svc \
-        --service-account-key-file=$pki/node.key --service-account-signing-key-file=$pki/node.key &
+        --service-account-key-file=$pki/node.key --service-account-signing-key-file=$pki/node.key "${extra[@]}" &
     until kubectl get --raw /readyz &>/dev/null; do
+        kill -0 $! || exit 1
         sleep 0.5
     done
 }
@@ -129,6 +157,7 @@ start_kubernetes() {
         heartbeat=/registry/leases/kube-node-lease/$HOSTNAME
     else
         start_apiserver
+        register_node
     fi
     datastore put "/registry/lab/$HOSTNAME" "$EPOCHREALTIME"
     [[ ! -e /etc/lab/unready || $(</run/k3s/datastore) != external ]] || sleep infinity
