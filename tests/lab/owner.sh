@@ -95,6 +95,17 @@ install_k3s() {
         sudo k3s install'
 }
 
+# run_installer BOARD COMMAND_LINE: the stand-in takes the place of the script that the line downloads.
+run_installer() {
+    on "$1" "curl() { echo 'sudo -E k3s install \"\$@\"'; }; $2"
+}
+
+# follow_installer BOARD: runs the installer line of the last output.
+follow_installer() {
+    said 'curl -sfL https://get.k3s.io'
+    run_installer "$1" "$(grep -om1 'curl -sfL.*' "$box/output" | tr -d '\r')"
+}
+
 # join_k3s BOARD...: installs further servers, which get only the token from the owner.
 join_k3s() {
     local board

@@ -80,12 +80,8 @@ task_new_card() {
     said 'Starting bramble.service'
     check_token pi1
     [ "$(as_root pi1 cat /etc/rancher/node/password)" = "$password" ] || fail "the node's password should be back"
-    # The switch restarts the service only if the backup lacks its settings.
-    local pid
-    pid=$(as_root pi1 systemctl show -p MainPID bramble)
-    install_k3s pi1
-    [ "$(as_root pi1 systemctl show -p MainPID bramble)" != "$pid" ] || ! grep -q 'Starting bramble.service' "$box/output" ||
-        fail "a running service should not be reported as starting"
+    said 'sudo hostnamectl set-hostname pi1'
+    follow_installer pi1
     check_healthy
     check_backs_up pi1 /mnt/usb/bramble
 }

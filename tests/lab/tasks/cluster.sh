@@ -48,7 +48,7 @@ task_replace() {
     reports pi2 member-down
     mount_disk pi1 usb
     rehearsed laptop 'bramble cluster replace pi1 --ssh'
-    join_k3s pi1
+    follow_installer pi1
     check_backs_up pi1 /mnt/usb/bramble
     check_healthy
 }
@@ -158,6 +158,7 @@ task_restore_cluster() {
 
 # The cluster's founder has been replaced before this.
 task_every_card_new() {
+    local board
     await_backup_log pi1
     cut_power pi1 pi2 pi3
     set_up pi1 pi2 pi3
@@ -165,7 +166,9 @@ task_every_card_new() {
     on pi1 'sudo bramble restore /mnt/usb --yes'
     check_token pi1
     rehearsed laptop 'bramble cluster sync --ssh'
-    join_k3s pi1 pi2 pi3
+    for board in "${members[@]}"; do
+        on "$board" 'sudo k3s install'
+    done
     check_rejected stolen pi1 pi2 pi3
     check_backs_up pi1 /mnt/usb/bramble
     check_healthy

@@ -24,11 +24,10 @@ page_reports() {
     fails pi1 'sudo bramble k3s status' warning
 }
 
-# follow_installer BOARD: runs the installer line of the last output. The stand-in takes the place of the download.
-follow_installer() {
-    said 'curl -sfL https://get.k3s.io'
-    on "$1" "curl() { echo 'sudo -E k3s install \"\$@\"'; }; $(grep -om1 'curl -sfL.*' "$box/output" | tr -d '\r')"
-    has_file pi1 /usr/local/share/k3s-version $K3S_VERSION
+# reinstall_k3s BOARD: the printed installer line must select the version that the cluster has had.
+reinstall_k3s() {
+    follow_installer "$1"
+    has_file "$1" /usr/local/share/k3s-version $K3S_VERSION
 }
 
 check_closed() {
@@ -114,7 +113,7 @@ task_k3s_reinstall() {
     page_reports locked-out
     on pi1 'sudo bramble k3s switch --yes'
     page_reports switched
-    follow_installer pi1
+    reinstall_k3s pi1
     until_true "the new k3s cannot start on SQLite" as_root pi1 grep -q 'not a database' $K3S_DATABASE
     has_file pi1 /etc/rancher/k3s/config.yaml 'kube-scheduler-arg: [v=2]'
     check_closed
@@ -170,14 +169,13 @@ task_k3s_new_card() {
     on pi1 'sudo bramble restore /mnt/usb --no-files --dry-run'
     said 'settings from .switch --tls'
     rehearsed pi1 'sudo bramble restore /mnt/usb --yes'
-    follow pi1 'sudo bramble k3s switch'
-    follow_installer pi1
+    reinstall_k3s pi1
     has_file pi1 /etc/rancher/k3s/config.yaml 'kube-scheduler-arg: [v=2]'
     check_closed
     replace_card
     on pi1 'sudo k3s install; sudo bramble restore /mnt/usb --yes; sudo systemctl restart k3s'
     said 'sudo bramble k3s switch --continue'
-    follow_installer pi1
+    reinstall_k3s pi1
     on pi1 'sudo bramble k3s switch --continue --yes'
     check_closed
 }
@@ -191,7 +189,7 @@ task_k3s_agent() {
     until_true "the agent runs" as_root pi1 systemctl is-active k3s-agent
     refused pi1 'sudo bramble k3s switch --yes' 'runs an agent'
     on pi1 'sudo k3s uninstall; sudo bramble k3s switch --yes'
-    follow_installer pi1
+    reinstall_k3s pi1
     check_closed
 }
 
@@ -227,7 +225,7 @@ task_k3s_ssd() {
     refused pi1 'sudo bramble k3s switch --yes' 'has had a cluster'
     on pi1 'sudo bramble disk /mnt/nvme'
     follow pi1 'sudo bramble k3s switch'
-    follow_installer pi1
+    reinstall_k3s pi1
     check_closed
 }
 
@@ -252,7 +250,7 @@ task_k3s_grow() {
     on laptop "bramble cluster init $(places pi2 pi1 pi3)--ssh"
     has_file pi1 /run/k3s/elections "$ALL_ELECTIONS"
     said 'token is in place on pi2, pi3'
-    follow_installer pi2
+    reinstall_k3s pi2
     on pi3 'sudo k3s install agent; sudo bramble status --check; sudo k3s uninstall'
     join_k3s pi3
     members=(pi1 pi2 pi3)
