@@ -38,7 +38,7 @@ test-install: ## Test install.sh against a server on loopback; needs dpkg, pytho
 	tests/install/run.sh
 
 # Each stage is a target that also runs alone. With CI set, a check that lacks a prerequisite fails.
-STAGES = $(addprefix release-check-,dist source boards host package system lab switch kube)
+STAGES = $(addprefix release-check-,dist source boards host package system lab new-card switch kube)
 release-check $(STAGES): export CI = true
 
 # The optimiser, most guards and an emulated board each use one core, so the first stages run two at a time.
@@ -67,8 +67,8 @@ release-check-host: release-prerequisites dist dist-test
 	$(MAKE) soak-lab AT=$(STATIC) LAST_RELEASE=$(EARLIER_RELEASE) TASKS="$(EARLIER_TASKS)"
 release-check-package: release-prerequisites dist package-test recovery-test
 release-check-system: release-prerequisites test-system-slow
-release-check-lab: release-prerequisites dist
-	$(MAKE) soak-lab AT=$(STATIC)
+release-check-lab release-check-new-card: release-check-%: release-prerequisites dist
+	$(MAKE) soak-$* AT=$(STATIC)
 release-check-switch: release-prerequisites soak-switch
 release-check-kube: release-prerequisites soak-kube
 

@@ -67,7 +67,7 @@ test-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube) ## Switch one 
 	$(SWITCH_SUITE)
 
 # Long suites, by their gate. `make release-check` runs these whole,
-RELEASE_SUITES := clients guards lab switch kube
+RELEASE_SUITES := clients guards lab new-card switch kube
 # it or CI runs a part of these,
 PARTLY_GATED_SUITES := upgrade kubeadm board
 # and only the release checklist in CONTRIBUTING.md asks for these.
@@ -127,10 +127,13 @@ soak-ageing: static
 	BRAMBLE_BIN=$(STATIC) $(SOAK) robustness::ageing::
 soak-board: arm64 arm32 released-package
 	RELEASED_PACKAGE=$(RELEASED_PACKAGE) $(BOARD_SUITE) $(SCENARIOS)
-soak-lab: $(if $(AT),,static) oracle last-package
+lab-package: $(if $(AT),,static)
 	rm -rf $(TARGET_DIR)/lab/dist
 	CARGO_TARGET_DIR=$(TARGET_DIR)/lab $(PACK_NATIVE) $(or $(AT),$(STATIC))
+soak-lab: lab-package oracle last-package
 	tests/lab/run.sh $(TARGET_DIR)/lab/dist/*.deb $(LAST_PACKAGE) $(TASKS)
+soak-new-card: lab-package oracle last-package $(if $(KUBE_BIN),,oracle-kube)
+	RELEASED_DEB=$(LAST_PACKAGE) tests/lab/switch.sh $(TARGET_DIR)/lab/dist/*.deb $(or $(SCENARIOS),only-card one-card-of-three all-cards)
 soak-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube)
 	tests/oracle/build.sh kine etcd35 etcd36
 	$(SWITCH_SUITE)

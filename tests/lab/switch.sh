@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Takes a k3s.service of real kine or etcd, and kube-apiserver, to Bramble and back, under real systemd.
-# Usage, as root: switch.sh PACKAGE.deb [SCENARIO...]. The default is all scenarios. Each starts with a new card.
+# Usage, as root: switch.sh PACKAGE.deb [SCENARIO...]. Each scenario starts with a new card. The default is all that lose no card.
 #
 # For the kill-* scenarios, the package's binary must be linked dynamically, so that a preloaded library can kill it at each step.
+# For those that lose cards, RELEASED_DEB names the last release's package, and WEED the program of SeaweedFS.
 # ETCD_BIN names the directory of etcd, etcd35, etcd36, etcdctl, etcdutl and kine, and KUBE_BIN that of kube-apiserver and kubectl.
 set -Eeuo pipefail
 
@@ -12,16 +13,23 @@ kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
 all=(quick-start checklist sqlite from-etcd etcd fresh bloated refusals rollback-sqlite rollback-etcd
     kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd
     servers-etcd35 servers-etcd36 servers-etcd37 servers-failures servers-power-cuts servers-by-hand servers-dead-board)
+losses=(only-card one-card-of-three all-cards)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
 # shellcheck source=tests/lab/owner.sh
 . "$here/owner.sh"
 # shellcheck source=tests/lab/checks.sh
 . "$here/checks.sh"
+# shellcheck source=tests/lab/bucket.sh
+. "$here/bucket.sh"
+# shellcheck source=tests/lab/configuration.sh
+. "$here/configuration.sh"
 # shellcheck source=tests/lab/tasks/switch.sh
 . "$here/tasks/switch.sh"
 # shellcheck source=tests/lab/tasks/servers.sh
 . "$here/tasks/servers.sh"
+# shellcheck source=tests/lab/tasks/cards.sh
+. "$here/tasks/cards.sh"
 
 # One certificate serves the embedded etcd, its clients and kube-apiserver.
 create_pki() (
@@ -33,14 +41,18 @@ create_pki() (
         -addext extendedKeyUsage=serverAuth,clientAuth -keyout node.key -out node.crt
 )
 
-[ -f "${1:-}" ] || fail "usage: switch.sh PACKAGE.deb [SCENARIO...], with scenarios from: ${all[*]}"
+[ -f "${1:-}" ] || fail "usage: switch.sh PACKAGE.deb [SCENARIO...], with scenarios from: ${all[*]} ${losses[*]}"
 scenarios=("${@:2}")
 ((${#scenarios[@]})) || scenarios=("${all[@]}")
 oracles=(etcd etcdctl etcdutl)
 for scenario in "${scenarios[@]}"; do
-    [[ " ${all[*]} " == *" $scenario "* ]] || fail "unknown scenario: $scenario"
+    [[ " ${all[*]} ${losses[*]} " == *" $scenario "* ]] || fail "unknown scenario: $scenario"
     case $scenario in
     from-etcd | servers-etcd37) ;;
+    *-card*)
+        [ -f "${RELEASED_DEB:-}" ] || fail "$scenario needs the last release's package: set RELEASED_DEB"
+        [ "$scenario" = only-card ] || command -v "${WEED:-weed}" >/dev/null || fail "$scenario needs SeaweedFS: install it, or set WEED"
+        ;;
     servers-etcd35 | servers-power-cuts) oracles+=(etcd35) ;;
     servers-*) oracles+=(etcd36) ;;
     *) oracles+=(kine) ;;
@@ -58,6 +70,7 @@ cc -shared -fPIC -o "$box/interrupt.so" "$here/../support/interrupt.c"
 package=current
 nspawn_flags=(--bind-ro="$(realpath "$1"):/lab/current.deb" --bind-ro="$here/guest:/lab/guest" --bind-ro="$etcd_bin:/lab/etcd"
     --bind-ro="$kube_bin:/lab/kube" --bind-ro="$box/pki:/lab/pki" --bind-ro="$box/interrupt.so:/lab/interrupt.so")
+[ -z "${RELEASED_DEB:-}" ] || nspawn_flags+=(--bind-ro="$(realpath "$RELEASED_DEB"):/lab/released.deb")
 for scenario in "${scenarios[@]}"; do
     echo "=== $scenario"
     # The servers of the last scenario would take a new pi1 for their member.

@@ -1,0 +1,359 @@
+# shellcheck shell=bash disable=SC2154,SC2034 # switch.sh sources the files that share these variables
+# The scenarios in which k3s servers lose their cards twice. The last release has switched them. After the first loss, the owner runs
+# the printed commands, and after the second one installs k3s in the same way as on the first day.
+
+K3S_CONFIG=/etc/rancher/k3s/config.yaml
+AUDIT_POLICY=$SERVER/audit.yaml
+AUDIT_LOG=/var/log/kubernetes-audit.log
+ENCRYPTION_KEY=$SERVER/cred/encryption-config.json
+BUCKET_SECRET=secret-of-the-bucket
+JOIN_TOKEN=token-of-the-playbook
+# pi2 has these settings in its configuration file.
+declare -A ORIGINAL_FLAGS=([pi1]=--cluster-init [pi2]='' [pi3]='--server=https://10.77.1.11:6443 --node-ip=10.77.1.13')
+
+# Counts the owner's rounds of changes. k3s's version, the audit policy, the quota and the newest Secret follow from it.
+round=0
+# The argument of `bramble backup` and `bramble restore`.
+destination=
+# Counts the owner's commands since the last loss, after Bramble's installation and the mount. $box/printed has Bramble's output.
+commands=0
+
+k3s_version() {
+    echo "v1.$((34 + round)).1+k3s1"
+}
+
+quota() {
+    echo $((900000000 + round * 1000000))
+}
+
+# original_line BOARD
+original_line() {
+    echo "sudo INSTALL_K3S_VERSION=$(k3s_version) K3S_TOKEN=$JOIN_TOKEN k3s install ${ORIGINAL_FLAGS[$1]}"
+}
+
+# Gives the board the disk, or the owner's copy of the bucket's keys.
+attach_destination() {
+    if [ "$destination" = /mnt/usb ]; then
+        mount_disk "$1" usb
+    else
+        printf '[default]\naws_access_key_id = board\naws_secret_access_key = %s\n' $BUCKET_SECRET >"$box/$1/root/s3"
+    fi
+}
+
+set_up_original_server() {
+    flash "$1"
+    mkdir -p "$box/$1/etc/rancher/k3s"
+    {
+        printf 'etcd-expose-metrics: true\netcd-snapshot-schedule-cron: 0 */6 * * *\ndisable: [traefik]\n'
+        [ "$1" = pi3 ] || echo "node-ip: $(address "$1")"
+        [ "$1" != pi2 ] || echo 'server: https://10.77.1.11:6443'
+    } >"$box/$1$K3S_CONFIG"
+    (umask 077 && echo 'mirrors: {docker.io: {}}' >"$box/$1/etc/rancher/k3s/registries.yaml")
+    ((${#members[@]} == 1)) || install -D /dev/null "$box/$1/etc/lab/no-apiserver"
+    on "$1" "$(original_line "$1")"
+    install_package "$1"
+    attach_destination "$1"
+}
+
+# set_up_switched BOARD...: the last release switches these servers and sets up their backups. Then the owner upgrades Bramble.
+set_up_switched() {
+    local board
+    members=("$@")
+    round=0
+    package=released
+    : >"$box/expected"
+    for board; do
+        set_up_original_server "$board"
+    done
+    if (($# == 1)); then
+        on pi1 "$SWITCH --tls --low-wear"
+    else
+        set_up laptop
+        on laptop "$SWITCH_ALL"
+    fi
+    for board; do
+        on "$board" "sudo bramble backup '$destination'"
+    done
+    package=current
+    for board in "${!init_pid[@]}"; do
+        install_package "$board"
+    done
+    (($# == 1)) || on laptop 'bramble cluster sync --ssh'
+}
+
+# To save nine starts of kube-apiserver, three servers get it only with the first round of changes.
+set_up_switched_cluster() {
+    local board
+    [ -d "$box/seaweedfs" ] || serve_bucket $BUCKET_SECRET
+    destination="s3://backups/$scenario?endpoint=http://$HOST_ADDRESS:$BUCKET_PORT&credentials-file=/root/s3"
+    set_up_switched "${SERVERS[@]}"
+    for board in "${SERVERS[@]}"; do
+        as_root "$board" sh -ec 'systemctl stop k3s; rm -r /etc/lab; bramble del --prefix /registry/leases/ >/dev/null'
+    done
+}
+
+# backup_carries BOARD TEXT: whether a file in that board's newest backup has the text.
+backup_carries() {
+    local selection=
+    ((${#members[@]} == 1)) || selection=--member=$1
+    as_root "$1" sh -ec "rm -rf /root/carried; bramble snapshot files '$destination' $selection --extract /root/carried
+        grep -rqF '$2' /root/carried"
+}
+
+# await_backups WHAT TEXT
+await_backups() {
+    local board
+    for board in "${members[@]}"; do
+        until_true "the backups of $board have $1" backup_carries "$board" "$2"
+    done
+}
+
+write_audit_policy() {
+    printf 'apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata, namespaces: [round-%s]}]\n' $round |
+        as_root "$1" sh -c "umask 077; cat >$AUDIT_POLICY"
+}
+
+# The installer upgrades k3s. Each server would generate a key of its own, so the owner copies the first one.
+harden_and_upgrade() {
+    local board
+    for board in "${members[@]}"; do
+        write_audit_policy "$board"
+        printf 'secrets-encryption: true\nkube-apiserver-arg: [audit-policy-file=%s, audit-log-path=%s]\n' "$AUDIT_POLICY" $AUDIT_LOG \
+            >>"$box/$board$K3S_CONFIG"
+        [ "$board" = pi1 ] || cp -p "$box/pi1$ENCRYPTION_KEY" "$box/$board$ENCRYPTION_KEY"
+        on "$board" "$(original_line "$board")"
+    done
+    await_backups 'the encryption key' "$(jq -r '.. | .secret? // empty' "$box/pi1$ENCRYPTION_KEY")"
+    await_backups 'the audit policy' "round-$round"
+}
+
+# Neither change touches k3s's configuration or its unit: like the system-upgrade-controller, the owner replaces only the program.
+edit_policy_and_upgrade() {
+    local board
+    for board in "${members[@]}"; do
+        write_audit_policy "$board"
+    done
+    await_backups 'the audit policy' "round-$round"
+    for board in "${members[@]}"; do
+        k3s_version >"$box/$board/usr/local/share/k3s-version"
+        on "$board" 'sudo cp --remove-destination /lab/guest/k3s /usr/local/bin; sudo systemctl restart k3s'
+    done
+}
+
+# change_servers STEP: one round of changes, without a `bramble backup`. The quota comes last, so that its backup has the new Secret.
+change_servers() {
+    local board
+    ((++round))
+    "$1"
+    await_backups "k3s's version" "$(k3s_version)"
+    kubectl create namespace "round-$round"
+    kubectl -n "round-$round" create secret generic login --from-literal="password=hush-$round"
+    [[ $(datastore get "/registry/secrets/round-$round/login" | tr -d '\0') == *k8s:enc:aescbc:* ]] || fail "the Secret should be encrypted"
+    write_key
+    for board in "${members[@]}"; do
+        on "$board" "sudo sed -i /^ETCD_QUOTA/d /etc/default/bramble
+            echo ETCD_QUOTA_BACKEND_BYTES=$(quota) | sudo tee -a /etc/default/bramble; sudo systemctl restart bramble"
+    done
+    await_backups 'the quota' "$(quota)"
+    check_status
+}
+
+check_status() {
+    local board
+    for board in "${members[@]}"; do
+        until_true "$board is healthy" status_is "$board" \
+            ".health == \"healthy\" and .k3s == \"switched\" and (.members | length) == ${#members[@]}"
+    done
+}
+
+# lose_cards BOARD...
+lose_cards() {
+    local board
+    for board; do
+        record_configuration "$board"
+    done
+    cut_power "$@"
+    commands=0
+    : >"$box/printed"
+}
+
+# counted MACHINE COMMAND_LINE: runs it on a terminal, and agrees to a question.
+counted() {
+    answering y "$@"
+    tr -d '\r' <"$box/output" >>"$box/printed"
+    ((++commands))
+    ! grep -F -e $BUCKET_SECRET -e $JOIN_TOKEN "$box/printed" || fail "no secret should be printed"
+}
+
+# printed PATTERN: prints that part of the counted commands' output, to the end of its line.
+printed() {
+    grep -Eom1 -e "$1.*" "$box/printed"
+}
+
+# install_as_printed BOARD...: a cluster command prints each line below the names of its boards.
+install_as_printed() {
+    local board line
+    for board; do
+        line=$(sed -n "/token is in place on [^.]*$board/,\$p" "$box/printed" | grep -om1 'curl -sfL.*' ||
+            printed 'install k3s as it was: curl') || fail "an installer line should be printed for $board"
+        run_installer "$board" "curl${line#*curl}"
+        ((++commands))
+    done
+}
+
+# install_as_originally BOARD...
+install_as_originally() {
+    local board
+    for board; do
+        on "$board" "$(original_line "$board")"
+        ((++commands))
+    done
+}
+
+# Some playbooks first run k3s in a transient unit, which has none of k3s.service's drop-ins.
+install_by_playbook() {
+    on "$1" "sudo systemd-run --quiet --collect --unit=k3s-init --service-type=notify -p NotifyAccess=all -p RuntimeDirectory=k3s \\
+        -p TimeoutStopSec=3 k3s server --token=$JOIN_TOKEN ${ORIGINAL_FLAGS[$1]}"
+    check_serves "$1"
+    on "$1" "sudo systemctl stop k3s-init; sudo rm $AUDIT_LOG"
+    install_as_originally "$1"
+}
+
+# check_effort COMMANDS QUESTIONS
+check_effort() {
+    local questions
+    questions=$(grep -c '\[y/N\]' "$box/printed" || true)
+    [ "$commands $questions" = "$1 $2" ] || fail "the recovery should take $1 commands and $2 questions, not $commands and $questions"
+    echo "ok: commands: $commands, questions: $questions"
+}
+
+# check_serves BOARD: its k3s runs on Bramble, decrypts the Secret of each round, and audits by the newest policy.
+check_serves() {
+    local n
+    [ "$(as_root "$1" cat /run/k3s/datastore)" = external ] || fail "k3s on $1 should use Bramble"
+    for n in $(seq $round); do
+        [ "$(as_root "$1" k3s kubectl -n "round-$n" get secret login -o 'jsonpath={.data.password}' | base64 -d)" = "hush-$n" ] ||
+            fail "k3s on $1 should decrypt the Secret of round $n"
+    done
+    until_true "k3s on $1 has read the Secrets, and audited that" grep -q "round-$round/secrets" "$box/$1$AUDIT_LOG"
+}
+
+# check_reaches_destination BOARD
+check_reaches_destination() {
+    local name
+    [ "$destination" = /mnt/usb ] || attach_destination "$1"
+    on "$1" 'sudo bramble backup'
+    name=$(grep -om1 '[^ /]*\.db\.gz' "$box/output")
+    [[ $(as_root "$1" bramble snapshot list "$destination") == *"$name"* ]] || fail "the backups of $1 should reach the old destination"
+}
+
+# check_recovered BOARD [PATTERN...]: the patterns are those of `check_configuration`.
+check_recovered() {
+    check_serves "$1"
+    check_keys
+    check_status
+    check_reaches_destination "$1"
+    ! as_root "$1" journalctl --unit='bramble*' | grep -F -e $BUCKET_SECRET -e $JOIN_TOKEN || fail "no secret should be logged"
+    check_configuration "$@"
+}
+
+# restore_on BOARD
+restore_on() {
+    attach_destination "$1"
+    counted "$1" "sudo bramble restore \"$destination\""
+}
+
+# The first new card has the image's default host name, which costs one more command.
+scenario_only_card() {
+    # hostnamectl replaces /etc/hostname and leaves /etc/hosts alone. The service takes the new name at its next start.
+    local renamed='^. (/etc/hostname: is |/etc/hosts: holds 127.0.1.1 |bramble.service: runs with ETCD_NAME=)'
+    rm -f "$box/state/usb.disk"
+    destination=/mnt/usb
+    set_up_switched pi1
+
+    change_servers harden_and_upgrade
+    lose_cards pi1
+    flash pi1 raspberrypi
+    install_package pi1
+    restore_on pi1
+    follow pi1 'sudo hostnamectl set-hostname'
+    ((++commands))
+    install_as_printed pi1
+    check_effort 3 1
+    check_recovered pi1 "$renamed"
+
+    change_servers edit_policy_and_upgrade
+    lose_cards pi1
+    set_up pi1
+    restore_on pi1
+    ! printed hostnamectl || fail "the host name should be accepted"
+    install_as_originally pi1
+    check_effort 2 1
+    check_recovered pi1 "$renamed"
+}
+
+# replace_member BOARD
+replace_member() {
+    set_up "$1"
+    counted laptop "bramble cluster replace $1 --ssh"
+}
+
+scenario_one_card_of_three() {
+    set_up_switched_cluster
+
+    change_servers harden_and_upgrade
+    lose_cards pi3
+    replace_member pi3
+    install_as_printed pi3
+    check_effort 2 0
+    check_recovered pi3
+
+    change_servers edit_policy_and_upgrade
+    lose_cards pi3
+    replace_member pi3
+    install_by_playbook pi3
+    check_effort 2 0
+    check_recovered pi3
+
+    # Only a board's own backups have its own settings and its node's password. Without them, it must not get another board's.
+    lose_cards pi2
+    weed_shell "$(weed_shell "fs.ls /buckets/backups/$scenario" | grep -o 'pi2-.*' | sed "s|^|fs.rm -r /buckets/backups/$scenario/|")"
+    ! as_root pi1 bramble snapshot list "$destination" | grep pi2- || fail "the backups of pi2 should be gone"
+    replace_member pi2
+    install_as_printed pi2
+    check_effort 2 0
+    check_recovered pi2 "^< $K3S_CONFIG: holds (node-ip|server):" '^. /etc/rancher/node/password: holds '
+}
+
+# rebuild_cluster BOARD: every card and the laptop are lost, and the owner restores on that board.
+rebuild_cluster() {
+    lose_cards "${SERVERS[@]}"
+    set_up laptop "${SERVERS[@]}"
+    restore_on "$1"
+    said 'bramble cluster init .* --ssh'
+    counted laptop "$(printed 'bramble cluster init')"
+}
+
+check_cluster_recovered() {
+    local board
+    for board in "${SERVERS[@]}"; do
+        check_recovered "$board"
+    done
+}
+
+scenario_all_cards() {
+    set_up_switched_cluster
+
+    change_servers harden_and_upgrade
+    rebuild_cluster pi1
+    install_as_printed "${SERVERS[@]}"
+    check_effort 5 1
+    check_cluster_recovered
+
+    change_servers edit_policy_and_upgrade
+    rebuild_cluster pi2
+    install_by_playbook pi1
+    install_as_originally pi2 pi3
+    check_effort 5 1
+    check_cluster_recovered
+}
