@@ -138,8 +138,13 @@ impl Resumption {
 /// Finds the earlier backups of `member` on the mounted disks, and makes the next start continue them. Otherwise prints what they
 /// need. It restarts nothing.
 pub fn resume_on_new_card(service: &Service, member: &str) {
-    if service.has_default_backups() {
-        resume_found(service, member).unwrap_or_else(|error| report_not_resumed(Some(error)));
+    if service.has_default_backups()
+        && let Err(why) = resume_found(service, member)
+    {
+        if service.boards.is_none() {
+            return report_not_resumed(Some(why));
+        }
+        println_escaped!("Backups stay on this card, unless a command with --ssh passes another board's destination on: {why}.");
     }
 }
 
