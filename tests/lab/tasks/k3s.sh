@@ -224,7 +224,6 @@ task_k3s_ssd() {
     on pi1 'sudo mkdir /var/lib/rancher; sudo ln -s /mnt/nvme/k3s /var/lib/rancher'
     refused pi1 'sudo bramble k3s switch --yes' 'has had a cluster'
     on pi1 'sudo bramble disk /mnt/nvme'
-    follow pi1 'sudo bramble k3s switch'
     reinstall_k3s pi1
     check_closed
 }
