@@ -317,7 +317,7 @@ scenario_one_card_of_three() {
 
     # Only a board's own backups have its own settings and its node's password. Without them, it must not get another board's.
     lose_cards pi2
-    weed_shell "$(weed_shell "fs.ls /buckets/backups/$scenario" | grep -o 'pi2-.*' | sed "s|^|fs.rm -r /buckets/backups/$scenario/|")"
+    weed_shell "$(weed_shell "fs.ls /buckets/backups/$scenario" | grep -o 'pi2-.*' | sed "s|^|fs.rm -r /buckets/backups/$scenario/|")" >/dev/null
     ! as_root pi1 bramble snapshot list "$destination" | grep pi2- || fail "the backups of pi2 should be gone"
     replace_member pi2
     install_as_printed pi2
