@@ -71,7 +71,7 @@ impl DropIn {
     /// The texts that select `service`. `None` if it has certificates or a socket of the operator's own.
     pub fn with_service(&self, service: &Service, settings: &Settings, is_sole_server: bool) -> Result<Option<Texts>> {
         if service.boards.is_some() {
-            return self.with_folder().map(Some);
+            return if self.selects_by_variable(settings) { self.with_folder_variables() } else { self.with_folder() }.map(Some);
         }
         // Kubernetes would otherwise try IPv6 too, and log each failure.
         let endpoint = service.local_target().url.replace("//localhost:", "//127.0.0.1:");

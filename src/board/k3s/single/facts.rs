@@ -64,6 +64,10 @@ impl Node {
     /// The texts of the drop-ins that select the service, with its present settings.
     pub fn texts_for_bramble(&self) -> Result<Texts> {
         let Installation { drop_in, settings, .. } = &self.k3s;
+        // The file also reaches a server in another unit. One that runs with the variables is not restarted for that.
+        if self.service.boards.is_some() && !self.facts.is_running() {
+            return drop_in.with_folder();
+        }
         match drop_in.with_service(&self.service, settings, self.facts.is_sole_server())? {
             Some(texts) => Ok(texts),
             None if self.facts.datastore == Datastore::Bramble && !self.facts.is_misconnected => Ok(drop_in.with_elections()),
