@@ -164,8 +164,9 @@ fn files_of(service: &Service, dirs: &DataDir, store: &Store) -> Result<Files> {
     let files = Attachments::load(&dirs.carried_files()).inspect_err(|fault| println_escaped!("Warning: {fault}"));
     let bootstrap = store.intact().and_then(|store| store.bootstrap.as_ref());
     let is_alone = store.intact().is_some_and(|store| store.is_alone());
-    let description = &description::for_this_board(&files.unwrap_or_default(), is_alone, None)?;
-    Files::plan(service, Incoming { description, bootstrap })
+    let mut description = description::for_this_board(&files.unwrap_or_default(), is_alone, None)?;
+    description.service.left_out.retain(|name| name != "ETCD_DATA_DIR");
+    Files::plan(service, Incoming { description: &description, bootstrap })
 }
 
 fn member_name(store: &Store) -> Option<&str> {
