@@ -9,11 +9,12 @@ use super::changes::{Chain, Link};
 use super::destination::Destination;
 use super::directory::{self, Placement, Reserve};
 use super::encoder::{Compression, Encoding};
-use super::encryption::Recipient;
+use super::encryption::{Identities, Recipient};
 use super::includes;
 use super::ledger::Ledger;
 use super::names::{BackupFile, is_far_behind};
 use super::succession::{Standing, Succession};
+use super::timeline::read_headers;
 use super::transfer::Transfer;
 use crate::config::{Backups, Config};
 use crate::error::Fault;
@@ -137,8 +138,13 @@ impl Surveyor {
     }
 
     fn describe_lag(&self, chains: &Succession, revision: i64, destination: &Destination) -> Option<String> {
-        let ahead = chains.others.iter().max_by_key(|chain| chain.highest_revision())?;
-        (is_far_behind(revision, ahead.highest_revision()) && (!self.is_joining || revision > 1)).then(|| {
+        let mut ahead = Vec::from_iter(chains.others.iter().filter(|chain| is_far_behind(revision, chain.highest_revision())));
+        ahead.sort_by_key(|chain| chain.highest_revision());
+        let ahead = ahead.into_iter().rfind(|chain| {
+            let headers = read_headers(destination, &chain.full, &Identities::default()).unwrap_or_default();
+            !Chain { lineage: headers.lineage, ..Chain::clone(chain) }.is_blank()
+        })?;
+        (!self.is_joining || revision > 1).then(|| {
             format!(
                 "the store is far behind its backup {}, which is kept. If the store has lost its data, run `bramble restore`; \
                  otherwise move that history's backups away",

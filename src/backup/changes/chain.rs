@@ -13,7 +13,7 @@ use crate::backup::destination::Destination;
 use crate::backup::directory;
 use crate::backup::input::{Backup, OpenError, ReadOptions};
 use crate::backup::ledger::Mark;
-use crate::backup::lineage::{Fingerprint, Lineage};
+use crate::backup::lineage::{Fingerprint, Lineage, Origin};
 use crate::backup::names::{BackupFile, compact_time, parse_time};
 use crate::error::Fault;
 use crate::pending_file::PARTIAL_SUFFIX;
@@ -137,6 +137,12 @@ impl Chain {
         let pieces =
             self.pieces.iter().map(|piece| SavedState { piece: piece.number, revision: piece.revision, time: Some(piece.time) });
         std::iter::once(SavedState { piece: 0, revision: self.full.revision, time: self.full.time }).chain(pieces)
+    }
+
+    /// Whether it is known to come from a store that was never used.
+    pub fn is_blank(&self) -> bool {
+        let is_blank = |lineage: &Lineage| lineage.origin == Origin::Fresh && lineage.is_empty;
+        self.lineage.as_ref().is_some_and(is_blank) && self.highest_revision() == self.full.revision
     }
 
     /// Whether the chain takes one of the places of `--backup-retention`, as all did before release 0.5.

@@ -107,8 +107,7 @@ impl<'t> History<'t> {
 
     /// Whether the store was never used. It has backups only because a power cut has raised its revision.
     pub fn is_blank(self) -> bool {
-        let is_blank = |lineage: &Lineage| lineage.origin == Origin::Fresh && lineage.is_empty;
-        self.0.iter().all(|chain| chain.lineage.as_ref().is_some_and(is_blank) && chain.highest_revision() == chain.full.revision)
+        self.0.iter().all(Chain::is_blank)
     }
 
     /// Whether `earlier` is the same member's, and had saved its last state when this history began.

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use bramble::pb::etcdserverpb::{CompactionRequest, StatusRequest};
 
 use super::*;
+use crate::support::corruption::change_boot_id;
 use crate::support::dataset::dump;
 use crate::support::http;
 use crate::support::requests::*;
@@ -206,6 +207,24 @@ fn reinstalled_and_restored_stores_keep_the_earlier_backups() {
     request(&server).unwrap();
     take_backups(&server, 3);
     assert_eq!(listed(dir.path()), [(1, 22), (1, 23), (2, 2), (2, 4), (3, 1023), (3, 1026)]);
+    assert!(!status(&server).contains("far behind"));
+}
+
+#[test]
+fn backup_of_an_unused_store_after_a_power_cut_is_no_lost_data() {
+    let dir = TempDir::new().unwrap();
+    let mut server = prepare(dir.path());
+    start_on_request(&mut server);
+    server.kill();
+    change_boot_id(server.data_dir());
+    server.restart();
+    request(&server).unwrap();
+    assert_eq!(listed(dir.path()), [(1, 1_000_001)]);
+
+    server.kill();
+    fs::remove_dir_all(server.data_dir()).unwrap();
+    server.restart();
+    take_backups(&server, 1);
     assert!(!status(&server).contains("far behind"));
 }
 
