@@ -13,7 +13,7 @@ use super::{service, variables};
 use crate::backup::{Attachment, Attachments};
 use crate::board::k3s::model::facts::{ask_for_bootstrap, count};
 use crate::board::k3s::model::files::{
-    CONFIG_DIR, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, KEPT_EXTENSION, is_below, is_node_identity, is_restorable,
+    CONFIG_DIR, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, KEPT_EXTENSION, carried_key_path, is_below, is_node_identity, is_restorable,
 };
 use crate::board::k3s::model::installation::{EXTRACTED_DIRS, TOKEN};
 use crate::board::k3s::model::{Datastore, Fit, Installation, K3sRecord, Role, Settings, Tokens, carried_files};
@@ -308,7 +308,7 @@ impl Files {
 
 /// The key of the state's encrypted Secrets. If its description has none, the board's own may be the only one of that cluster.
 fn encryption_key(k3s: &Installation, service: &Service, description: &Description) -> Option<Vec<u8>> {
-    let path = Path::new(DEFAULT_SERVER_DIR).join(ENCRYPTION_KEY);
+    let path = carried_key_path();
     if let Some(file) = description.file(&path) {
         return Some(file.contents().to_vec());
     }
@@ -337,7 +337,7 @@ fn key_of(bootstrap: Option<&Bootstrap>) -> Option<&str> {
 /// The others are kubeadm's, or come from `--backup-include`.
 fn files_of_k3s(description: &Description) -> Vec<&Attachment> {
     let mut named = description.named_paths();
-    named.extend([TOKEN.into(), Path::new(DEFAULT_SERVER_DIR).join(ENCRYPTION_KEY)]);
+    named.extend([TOKEN.into(), carried_key_path()]);
     let is_of_k3s = |path: &Path| {
         let is_named = named.iter().any(|named| named == path) && !is_below(path, KUBEADM_PKI);
         is_named || is_below(path, CONFIG_DIR) || is_node_identity(path)

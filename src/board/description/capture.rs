@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::service::{self, BackupTarget, ServiceRecord};
 use crate::backup::{Attachment, Attachments};
-use crate::board::k3s::model::files::{self, Configuration, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, NODE_PASSWORD};
+use crate::board::k3s::model::files::{self, Configuration, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, NODE_PASSWORD, carried_key_path};
 use crate::board::k3s::model::installation::TOKEN;
 use crate::board::k3s::model::{Installation, K3sFacts, K3sRecord};
 use crate::board::machine::service::Service;
@@ -24,7 +24,7 @@ pub fn capture(kept: &[Attachment], target: Option<&BackupTarget>) -> Result<Att
     let k3s = Installation::read().ok();
     let board = k3s.as_ref().zip(service.as_ref());
     let facts = board.map(|(k3s, service)| K3sFacts::ask(k3s, service));
-    let key = Path::new(DEFAULT_SERVER_DIR).join(ENCRYPTION_KEY);
+    let key = carried_key_path();
     let is_kept = |path: &Path| kept.iter().any(|file| file.path() == path);
     let mut files = read(Path::new(KUBEADM_PKI))?;
     // A service with flags of its own cannot be asked. A k3s with unreadable settings may use any datastore.

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use super::files::{CONFIG_DIR, Configuration, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, is_restorable};
+use super::files::{CONFIG_DIR, Configuration, ENCRYPTION_KEY, carried_key_path, is_restorable};
 use super::installation::Installation;
 use super::record::{K3sRecord, version_of};
 use super::state::finding;
@@ -42,7 +42,7 @@ fn outdated(k3s: &Installation, files: &[Attachment], copy: &Path) -> Option<Str
     let modified = |path: &Path| host::modified_time(path).ok();
     let is_overdue = |path: &Path| modified(path).is_some_and(|time| time + GRACE_PERIOD < host::system_time());
     let key = k3s.settings.server_dir().join(ENCRYPTION_KEY);
-    if is_overdue(&key) && fs::read(&key).ok().as_deref() != contents(&Path::new(DEFAULT_SERVER_DIR).join(ENCRYPTION_KEY)) {
+    if is_overdue(&key) && fs::read(&key).ok().as_deref() != contents(&carried_key_path()) {
         return Some("key of the encrypted Secrets".into());
     }
     if let Some(file) = files.iter().find(|file| contents(file.path()) != Some(file.contents()) && is_overdue(file.path())) {

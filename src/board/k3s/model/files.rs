@@ -134,6 +134,11 @@ pub fn is_restorable(path: &Path, server_dir: &Path) -> bool {
         || [server_dir, Path::new(DEFAULT_SERVER_DIR)].into_iter().any(is_of_server)
 }
 
+/// The path under which backups carry [`ENCRYPTION_KEY`], whatever k3s's `data-dir` is.
+pub fn carried_key_path() -> PathBuf {
+    Path::new(DEFAULT_SERVER_DIR).join(ENCRYPTION_KEY)
+}
+
 /// Whether the file at `path` identifies one node.
 pub fn is_node_identity(path: &Path) -> bool {
     [NODE_PASSWORD, NODE_ID].iter().any(|known| path == Path::new(known))
