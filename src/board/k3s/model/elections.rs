@@ -3,7 +3,7 @@
 //! k3s holds no election on SQLite, and four with any etcd endpoint. Each writes every two seconds, and k3s exits when it loses one,
 //! which a pause of ten seconds causes. Three can be turned off. k3s's own can only be slowed down.
 
-use super::config::{Origin, Settings};
+use super::config::{Origin, Settings, split_flag};
 use crate::board::cluster::pki::kubernetes::ELECTING_COMPONENTS as COMPONENTS;
 
 /// The end of a line that appends to the owner's arguments.
@@ -43,8 +43,7 @@ pub fn remaining(settings: &Settings) -> Vec<&'static str> {
 /// The last value of `leader-elect` among the arguments in the setting `name`.
 fn choice(settings: &Settings, name: &str, ignored: Option<&Origin>) -> Option<bool> {
     settings.list(name, ignored).iter().rev().find_map(|argument| {
-        let argument = argument.value.trim_start_matches('-');
-        let (flag, value) = argument.split_once('=').unwrap_or((argument, "true"));
+        let (flag, value) = split_flag(&argument.value);
         (flag == "leader-elect").then(|| !["false", "f", "0"].contains(&&*value.to_ascii_lowercase()))
     })
 }
