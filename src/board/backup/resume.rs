@@ -76,8 +76,8 @@ impl Resumption {
         }
     }
 
-    /// Plans the backups of a board that has joined a cluster: to the disk that has those of its earlier cards, which had the names
-    /// `members`, or else to the destination of a `peer`. A directory must be on a disk or a share that this board has mounted.
+    /// Plans the backups of a board that has joined a cluster. It prefers the bucket of a `peer`, then a disk with backups
+    /// under this board's names, `members`, and then the peer's directory, if this board has a disk or a share mounted there.
     pub fn like_peer(service: &Service, members: Vec<String>, peer: Option<Destination>, recipients: &str) -> Result<Resumption> {
         if !service.has_default_backups() && !settings::is_first_trial() {
             return Ok(Resumption::Settled);

@@ -1,4 +1,4 @@
-//! What the store holds about one of k3s's nodes.
+//! Reads a k3s node's role from its Node object, and deletes its password Secret.
 
 use crate::board::machine::service::Service;
 use crate::board::remote::membership::{REQUEST_TIMEOUT, describe};
