@@ -1,8 +1,10 @@
 //! Chooses the backups to remove.
 //!
 //! Scheduled backups are at least an interval apart, and only they push each other out. So early backups, as after power cuts,
-//! never shorten the span. The current time plays no part, and only periods that have a backup count. So neither downtime nor a
-//! clock that jumps expires anything: a wrong date costs each rule the one place that its period takes.
+//! never shorten the span. The newest backups stay too, whatever their cause, because they have the latest work.
+//!
+//! The current time plays no part, and only periods that have a backup count. So neither downtime nor a clock that jumps expires
+//! anything: a wrong date costs each rule the one place that its period takes.
 
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
@@ -39,7 +41,8 @@ pub fn expired(chains: &[Chain], count: usize, periods: KeptPeriods) -> Vec<&Bac
     expired
 }
 
-/// The chains that `count` keeps: that many scheduled ones, and one fewer of the early ones since the first of those.
+/// The chains that `count` keeps: that many scheduled ones, one fewer of the early ones since the first of those, and that many
+/// of the newest. A chain may appear twice.
 fn counted(chains: &[Chain], count: usize) -> Vec<&Chain> {
     if count == 1 {
         return Vec::from_iter(chains.last());
@@ -51,6 +54,7 @@ fn counted(chains: &[Chain], count: usize) -> Vec<&Chain> {
     {
         kept.remove(at);
     }
+    kept.extend(chains.iter().rev().take(count));
     kept
 }
 

@@ -139,7 +139,8 @@ impl World {
         self.chains.push(Chain { lineage: Some(lineage), has_peers: !self.peers.is_empty(), ..Chain::of(full) });
         claimed.own.extend(self.chains.last().cloned());
         let expired = retention::expired(&claimed.own, RETENTION, KeptPeriods::default());
-        assert!(claimed.own.len() - expired.len() < 2 * RETENTION);
+        assert!(claimed.own.len() - expired.len() <= 3 * RETENTION - 2);
+        assert!(claimed.own.iter().rev().take(RETENTION).all(|newest| !expired.contains(&&newest.full)));
         for backup in expired {
             assert!(self.saved.iter().all(|saved| saved.chain != backup.name || saved.line == self.card.line), "{backup:?}");
             assert!(backup.is_of(self.name), "{backup:?}");
