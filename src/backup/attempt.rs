@@ -6,7 +6,7 @@ use futures_lite::future::block_on;
 
 use super::changes::{Base, Chain, Link, LogSender, Summary, log_headroom, remove_log};
 use super::destination::Destination;
-use super::encoder::Encoding;
+use super::encoder::{Encoding, encoded_bytes};
 use super::encryption::{Recipient, check_recipients};
 use super::export::Export;
 use super::gzip::verify_gzip;
@@ -231,10 +231,18 @@ impl BackupJob {
     fn make_room(&mut self, survey: &mut Survey, store_bytes: u64) -> Result<(), Fault> {
         let Some(newest) = survey.newest() else { return survey.reserve.check(0) };
         let record = self.ledger.last.as_ref().filter(|last| last.name == newest.name);
-        let expected = expected_bytes(newest.bytes, record.and_then(|record| record.store_bytes), store_bytes);
-        // An estimate that was too low would otherwise be repeated for ever.
-        let needed = if std::mem::take(&mut self.has_outgrown_estimate) { store_bytes } else { expected };
-        let wanted = needed + self.settings.log_interval.map_or(0, |_| 2 * log_headroom(expected));
+        let estimate = expected_bytes(newest.bytes, record.and_then(|record| record.store_bytes), store_bytes);
+        let has_log = self.settings.log_interval.is_some();
+        let with_headroom = |bytes: u64| if has_log { bytes + 2 * log_headroom(bytes) } else { bytes };
+        let was_too_low = std::mem::take(&mut self.has_outgrown_estimate);
+        if !was_too_low && survey.reserve.shortfall(with_headroom(estimate)) == 0 {
+            return Ok(());
+        }
+        // The estimate can be several times too high after a burst, so nothing is deleted or refused on its account.
+        let expected = self.measure(&survey.encoding)?;
+        // A file system's own overhead could otherwise fail every attempt.
+        let needed = if was_too_low { store_bytes.max(expected) } else { expected };
+        let wanted = with_headroom(expected) + (needed - expected);
         if survey.reserve.shortfall(wanted) == 0 {
             return Ok(());
         }
@@ -253,6 +261,17 @@ impl BackupJob {
             }
         }
         survey.reserve.check(expected)
+    }
+
+    /// The size of a backup of the present state. This writes nothing.
+    fn measure(&self, encoding: &Encoding) -> Result<u64, Fault> {
+        self.transfer.watchdog.suspended(|| {
+            let mut stream =
+                SnapshotStream::with_stall_timeout(trusted_view(&self.server)?, self.transfer.destination.stall_timeout())?;
+            let mut next_chunk =
+                || Ok(block_on(stream.next()).map_err(|fault| self.server.on_read_fault(fault))?.map(|chunk| chunk.bytes));
+            encoded_bytes(encoding, &mut next_chunk)
+        })
     }
 
     /// An encrypted backup can be checked only against a recorded digest.

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use bytes::Bytes;
 use flate2::write::GzEncoder;
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
@@ -11,6 +12,7 @@ use super::attachments::Attachments;
 use super::encryption::{Recipient, encrypt};
 use super::gzip;
 use super::lineage::Lineage;
+use crate::error::Fault;
 
 /// The name of the only entry of a zip archive.
 const ZIP_ENTRY: &str = "snapshot.db";
@@ -128,5 +130,28 @@ impl<W: Write> Write for Encrypter<W> {
             Encrypter::None(output) => output.flush(),
             Encrypter::Age(writer) => writer.flush(),
         }
+    }
+}
+
+/// The size of the file that the chunks of a snapshot would make.
+pub fn encoded_bytes(encoding: &Encoding, next_chunk: &mut dyn FnMut() -> Result<Option<Bytes>, Fault>) -> Result<u64, Fault> {
+    let failed = |error: io::Error| Fault::new(format!("cannot measure the backup: {error}"));
+    let mut encoder = Encoder::new(ByteCounter(0), encoding).map_err(failed)?;
+    while let Some(chunk) = next_chunk()? {
+        encoder.write_all(&chunk).map_err(failed)?;
+    }
+    Ok(encoder.finish().map_err(failed)?.0)
+}
+
+struct ByteCounter(u64);
+
+impl Write for ByteCounter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -319,6 +319,20 @@ fn system_full_destination_recovers_by_itself() {
 }
 
 #[test]
+fn system_backup_that_is_much_smaller_than_its_estimate_fits() {
+    let Some(volume) = Volume::mount(32 << 20) else { return };
+    let server = start(volume.path(), &["--backup-log-interval=0"]);
+    let mut random = crate::support::random::Random::from_seed(1);
+    server.client().call(&put("large", Vec::from_iter((0..1_000_000).map(|_| random.next() as u8))));
+    request(&server).unwrap();
+    for _ in 0..50 {
+        server.client().call(&put("zeros", vec![0; 1_000_000]));
+    }
+    request(&server).unwrap();
+    assert!(!server.log().contains("to make room"));
+}
+
+#[test]
 fn leases_and_events_share_pieces_and_are_not_lost() {
     let dir = TempDir::new().unwrap();
     let mut server = start(dir.path(), &[]);
