@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
 use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 use std::{fs, io, ptr};
 
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use super::Server;
+use super::wait::until_within;
 
 /// Memory of a process, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -69,4 +72,19 @@ pub fn evict_mapped(server: &Server, file: &Path) {
 fn number_after(text: &str, name: &str) -> u64 {
     let rest = text.split_once(name).expect(name).1;
     rest.split_whitespace().next().unwrap().parse().unwrap()
+}
+
+/// Runs a command that must succeed, and returns its peak RSS in bytes.
+pub fn peak_rss(command: &mut Command, timeout: Duration) -> u64 {
+    let mut child = command.spawn().unwrap();
+    let mut peak_kib = 0;
+    until_within("the command's end", timeout, Duration::from_millis(2), || {
+        // A process that has exited lacks this field.
+        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
+        let Some((_, rest)) = status.split_once("VmHWM:") else { return Some(()) };
+        peak_kib = rest.split_whitespace().next().unwrap().parse().unwrap();
+        None
+    });
+    assert!(child.wait().unwrap().success(), "{command:?}");
+    peak_kib * 1024
 }

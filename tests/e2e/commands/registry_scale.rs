@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::support::process::peak_rss;
 use crate::support::requests::{IntoOp, delete_range, put, then};
 use crate::support::snapshot::Snapshot;
-use crate::support::wait::until_within;
 use crate::support::{Server, under_test};
 
 const MB: u64 = 1_000_000;
@@ -18,17 +18,8 @@ fn measure(server: &Server, args: &str) -> (String, u64) {
     let out = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(under_test());
     command.args(["--endpoints", &server.url(), "--command-timeout=1m", "registry"]).args(args.split(' ')).env_clear();
-    let mut child = command.stdout(File::create(&out).unwrap()).spawn().unwrap();
-    let mut peak_kib = 0;
-    until_within(args, TIMEOUT, Duration::from_millis(2), || {
-        // A process that has exited lacks this field.
-        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
-        let Some((_, rest)) = status.split_once("VmHWM:") else { return Some(()) };
-        peak_kib = rest.split_whitespace().next().unwrap().parse().unwrap();
-        None
-    });
-    assert!(child.wait().unwrap().success(), "{args}");
-    (fs::read_to_string(&out).unwrap(), peak_kib * 1024)
+    let peak = peak_rss(command.stdout(File::create(&out).unwrap()), TIMEOUT);
+    (fs::read_to_string(&out).unwrap(), peak)
 }
 
 /// The namespace and the name of an Event. The orders of writes, keys and names all differ, because `-` sorts before `/`.
