@@ -101,7 +101,7 @@ pub(crate) use target::{STANDARD_STREAM, SnapshotWriter, Target};
 pub(crate) use timeline::{
     Answer, Asker, At, Choice, Course, Opened, Selection, Timeline, follows_restore, is_nearly_empty, read_headers,
 };
-pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
+pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint, scratch_file};
 
 /// Receives progress reports: the name of the current step, the bytes done, and an upper bound on the step's total.
 pub type Progress<'a> = &'a dyn Fn(&'static str, u64, u64);

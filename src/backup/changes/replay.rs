@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};
+use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
 use flate2::read::MultiGzDecoder;
@@ -55,6 +56,13 @@ pub struct Replayed {
     pub applied: Option<LogId>,
 }
 
+/// The result of [`Chain::scan`].
+pub struct Scanned {
+    /// The revisions whose states follow from the visited rows, in order. Never empty.
+    pub spans: Vec<RangeInclusive<i64>>,
+    pub warnings: Vec<String>,
+}
+
 impl Chain {
     /// Applies the log to `full`, which is this chain's full backup, up to `stop`. It writes only unnamed scratch files.
     ///
@@ -74,19 +82,26 @@ impl Chain {
         Ok(end)
     }
 
-    /// Visits every row of the chain in revision order, compacted or not. The result describes the end, but has the full backup's state.
+    /// Visits every row of the chain in revision order, compacted or not.
     pub fn scan(
         &self,
         destination: &Destination,
         options: ReadOptions<'_>,
         progress: Progress<'_>,
         visit: HistoryVisitor<'_>,
-    ) -> Result<Replayed, OpenError> {
+    ) -> Result<Scanned, OpenError> {
         let full = open_full(destination, &self.full, options, progress)?;
+        let mut start = schema::compacted(&full.database)?.max(1);
         let (end, replay) = self.read(destination, full, Stop::End, options, progress)?;
+        let mut spans = Vec::new();
+        for &(last, next) in replay.iter().flat_map(|replay| &replay.gaps) {
+            spans.push(start..=last);
+            start = next;
+        }
+        spans.push(start..=end.revision);
         let rows = replay.map_or_else(|| Rows::new(options.scratch), |replay| Ok(replay.rows));
         rows.and_then(|mut rows| rows.scan_all(&end.backup.database, end.revision, visit)).map_err(OpenError::Unavailable)?;
-        Ok(end)
+        Ok(Scanned { spans, warnings: end.backup.warnings })
     }
 
     /// Reads and verifies the pieces up to `stop`, if there are any.
@@ -144,6 +159,8 @@ struct Replay<'a> {
     rows: Rows<'a>,
     revision: i64,
     compacted: i64,
+    /// The revisions before and after each span that was compacted before it was sent.
+    gaps: Vec<(i64, i64)>,
     leases: BTreeMap<i64, LeaseRecord>,
     /// The leases of a piece that `limit` divides. Only those that have keys by then are restored.
     later_leases: BTreeMap<i64, LeaseRecord>,
@@ -163,6 +180,7 @@ impl<'a> Replay<'a> {
             rows: Rows::new(options.scratch).map_err(OpenError::Unavailable)?,
             revision,
             compacted: schema::compacted(full)?,
+            gaps: Vec::new(),
             leases: read_leases(full)?.into_iter().map(|lease| (lease.id.0, lease)).collect(),
             later_leases: BTreeMap::new(),
             tables: Tables { alarms: read_alarms(full)?, auth: auth::read(full)?, membership: Default::default() },
@@ -255,6 +273,7 @@ impl<'a> Replay<'a> {
                 )));
             }
             self.rows.retain(kept, header.from);
+            self.gaps.push((header.from, header.compacted));
             self.compacted = header.compacted;
         }
         let leases = header.leases.iter().map(|lease| (lease.id, lease.record()));

@@ -66,7 +66,7 @@ macro_rules! subcommands {
             /// read this backup, directory or s3:// URL of backups, or stopped member, instead of a server
             #[argh(option, arg_name = "file|dir|url")]
             backup: Option<String>,
-            /// read the backups at a revision, a time (14:30) or an age (10m); by default, those of this board
+            /// read the state at a revision, a time (14:30) or an age (10m), from the key history or the backups
             #[argh(option, arg_name = "moment")]
             at: Option<At>,
             /// use the backups of this member, if there are those of several
@@ -83,16 +83,13 @@ macro_rules! subcommands {
         impl $name {
             /// The objects that the shared flags select.
             pub(super) fn view(&self) -> View {
-                let prefix = self.etcd_prefix.trim_end_matches('/');
                 View {
-                    prefix: prefix.to_owned(),
-                    path: format!("{prefix}/"),
                     namespace: self.namespace.clone(),
                     show_secrets: self.show_secrets,
                     backup: self.backup.clone(),
                     selection: Selection { member: self.member.clone(), history: self.history, at: self.at },
                     identity_files: self.identity.clone(),
-                    identities: Default::default(),
+                    ..View::under(&self.etcd_prefix)
                 }
             }
         }
@@ -178,8 +175,8 @@ subcommands! {
         pub resources: bool,
     }
 
-    /// List the objects that have vanished, from the backups.
-    #[argh(subcommand, name = "deleted", example = "sudo {command_name} --since 2h -n shop", note = "Pass a row's last column to `registry export --at`, or to `registry get --export --at`.")]
+    /// List the objects that have vanished, from the key history and the backups.
+    #[argh(subcommand, name = "deleted", example = "sudo {command_name} --since 2h -n shop", note = "`bramble undo` brings them back. For YAML, pass a row's last column to `registry export --at`, or to `registry get --export --at`.")]
     struct Deleted {
         /// look back to this revision, time (14:30) or age (default: 1d)
         #[argh(option, arg_name = "moment")]

@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use std::time::SystemTime;
+
 use serde_json::Value;
 
 use super::render::compact;
@@ -20,6 +22,11 @@ pub type Emit<'a> = &'a mut dyn FnMut(char, &str);
 /// The contents of a string; empty for any other value.
 pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
+}
+
+/// The time in a string; none for any other value.
+pub fn time(value: &Value) -> Option<SystemTime> {
+    SystemTime::UNIX_EPOCH.checked_add(text(value).parse::<jiff::Timestamp>().ok()?.as_duration().try_into().ok()?)
 }
 
 /// The items of a list; none for any other value.

@@ -81,7 +81,8 @@ impl Timeline {
                 self.events.insert(at, (write.kv.mod_revision, summary(&event)));
             }
             Ok(())
-        })
+        })?;
+        Ok(())
     }
 
     fn add_events_before(&mut self, end: i64) {

@@ -36,7 +36,7 @@ pub fn resource_path(source: &mut Source, word: &str, prefix: &str) -> Result<St
 }
 
 /// Returns `PLURAL.GROUP` if `word` is one of the names in the spec of a CustomResourceDefinition.
-fn defined_as(spec: &Value, word: &str) -> Option<String> {
+pub fn defined_as(spec: &Value, word: &str) -> Option<String> {
     let (name, qualifier) = word.split_once('.').unwrap_or((word, ""));
     let names = &spec["names"];
     let group = text(&spec["group"]);
@@ -51,7 +51,7 @@ fn defined_as(spec: &Value, word: &str) -> Option<String> {
 pub struct Target {
     pub resource: String,
     /// `NAME` or `NAMESPACE/NAME`.
-    name: String,
+    pub name: String,
 }
 
 /// An object that exists, or whose last value is retained.

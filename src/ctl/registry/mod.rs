@@ -4,7 +4,9 @@
 //! |---|---|
 //! | [`args`] | Arguments and help |
 //! | [`get`], [`history`], [`diff`] | Those commands, and `watch`; `ls` and `top` are in this file |
-//! | [`deleted`], [`vanished`] | `deleted`: read the backups; follow each object through them |
+//! | [`deleted`], [`undo`] | List the objects that have vanished; bring them back |
+//! | [`past`], [`moment`] | Merge the server's key history with the backups; open the state that `--at` names |
+//! | [`lifecycle`] | Facts about how Kubernetes and Helm create and delete objects |
 //! | [`namespace`] | `export`: collect and order the objects of a namespace |
 //! | [`source`], [`server`], [`replay`] | Read keys and their history from a server or a backup |
 //! | [`changes`] | Sum the writes of each object, or compare two stores |
@@ -24,16 +26,18 @@ mod export;
 mod fields;
 mod get;
 mod history;
+mod lifecycle;
 mod lookup;
+mod moment;
 mod names;
 mod namespace;
 mod object;
+mod past;
 pub mod render;
 mod replay;
 mod schema;
 mod server;
 mod source;
-mod vanished;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -45,7 +49,7 @@ use super::native::Run;
 use super::output::Output;
 use super::{Exit, session};
 use crate::backup::{Identities, Selection};
-use crate::ctl::snapshot::{Named, read_identities};
+use crate::ctl::snapshot::{Named, print_warnings, read_identities};
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
 use contents::Contents;
@@ -69,6 +73,7 @@ impl Run for Registry {
 }
 
 /// The objects that a command covers, and how they are decoded.
+#[derive(Default)]
 struct View {
     prefix: String,
     /// The key prefix of the selected resource, or of all resources.
@@ -86,6 +91,12 @@ struct View {
 }
 
 impl View {
+    /// All objects that a server has under `prefix`.
+    fn under(prefix: &str) -> View {
+        let prefix = prefix.trim_end_matches('/');
+        View { prefix: prefix.to_owned(), path: format!("{prefix}/"), ..View::default() }
+    }
+
     /// Opens the store, and narrows the view to `resource`.
     fn open(&mut self, line: &CommandLine, resource: Option<&str>) -> Result<Source, Exit> {
         let mut source = self.open_source(line)?;
@@ -100,8 +111,27 @@ impl View {
         self.backup.is_some() || self.selection != Selection::default()
     }
 
+    /// Whether the flags say which backups to read.
+    fn names_backups(&self) -> bool {
+        self.backup.is_some() || self.selection.member.is_some() || self.selection.history.is_some()
+    }
+
+    /// Turns a failure to read this board's backups into a warning, unless the flags have asked for them.
+    fn tolerate_missing_backups(&self, read: Result<(), Exit>) -> Result<(), Exit> {
+        match read {
+            Err(exit) if !self.names_backups() => {
+                print_warnings(&[format!("only the server's key history is searched: {}", exit.text)]);
+                Ok(())
+            }
+            read => read,
+        }
+    }
+
     /// Opens the saved state or the server that the flags name.
     fn open_source(&self, line: &CommandLine) -> Result<Source, Exit> {
+        if let Some(at) = self.selection.at {
+            return moment::open(self, at, line);
+        }
         match self.is_saved() {
             true => Source::of_backup(&Named::new(self.backup.as_deref(), self.selection.clone(), line)?, self.identities()?),
             false => Source::of_server(line),

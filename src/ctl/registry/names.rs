@@ -4,6 +4,14 @@
 /// The default of kube-apiserver's `--etcd-prefix`.
 pub const PREFIX: &str = "/registry";
 
+pub const NAMESPACES: &str = "namespaces";
+pub const DEFINITIONS: &str = "customresourcedefinitions";
+pub const VOLUMES: &str = "persistentvolumes";
+pub const CLAIMS: &str = "persistentvolumeclaims";
+
+/// The most names that a sentence lists.
+const MAX_LISTED: usize = 10;
+
 /// Resources whose key path differs from their name, as (name, path).
 const IRREGULAR_PATHS: [(&str, &str); 5] = [
     ("nodes", "minions"),
@@ -48,6 +56,26 @@ pub struct Name {
 }
 
 impl Name {
+    pub fn new(resource: &str, namespace: &str, name: &str) -> Name {
+        Name { resource: resource.to_owned(), namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+
+    /// The name of an object that has no namespace.
+    pub fn cluster_wide(resource: &str, name: &str) -> Name {
+        Name::new(resource, "", name)
+    }
+
+    /// The key under which kube-apiserver stores the object.
+    pub fn key(&self, prefix: &str) -> String {
+        let slash = if self.namespace.is_empty() { "" } else { "/" };
+        format!("{}{}{slash}{}", path(&self.resource, prefix), self.namespace, self.name)
+    }
+
+    /// The name of the definition, if the object is a custom resource.
+    pub fn definition(&self) -> Option<Name> {
+        self.resource.contains('.').then(|| Name::cluster_wide(DEFINITIONS, &self.resource))
+    }
+
     /// Parses a key under `prefix`. Returns `None` if it is not the key of a Kubernetes object.
     pub fn parse(key: &[u8], prefix: &str) -> Option<Name> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(prefix)?.strip_prefix('/')?;
@@ -87,6 +115,17 @@ impl std::fmt::Display for Name {
         let slash = if self.namespace.is_empty() { "" } else { "/" };
         write!(f, "{}/{}{slash}{}", self.resource, self.namespace, self.name)
     }
+}
+
+/// This namespace cannot be deleted, so its UID identifies a cluster.
+pub fn system_namespace() -> Name {
+    Name::cluster_wide(NAMESPACES, "kube-system")
+}
+
+/// Lists the first few of `names` for a sentence, and counts the rest.
+pub fn enumerate(names: &[&Name]) -> String {
+    let listed = Vec::from_iter(names.iter().take(MAX_LISTED).map(ToString::to_string)).join(", ");
+    if names.len() > MAX_LISTED { format!("{listed} and {} more", names.len() - MAX_LISTED) } else { listed }
 }
 
 /// Returns the key prefix, with a trailing slash, of a plural name such as `pods` or

@@ -16,12 +16,14 @@ pub struct Server {
     pub session: Session,
     /// Whether reads no longer need a leader.
     pub may_be_stale: bool,
+    /// The revision that stands for the latest one.
+    pub pinned_revision: Option<i64>,
 }
 
 impl Server {
     /// Connects, and asks whether the member has a leader. That spares the first read a timeout.
     pub fn open(line: &CommandLine) -> Result<Server, Exit> {
-        let mut server = Server { session: Session::open(line)?, may_be_stale: false };
+        let mut server = Server { session: Session::open(line)?, may_be_stale: false, pinned_revision: None };
         match server.session.client.call_blocking(&StatusRequest {}, Some(server.session.timeout)) {
             Ok(status) if status.is_learner => server.allow_stale_reads("is a learner"),
             Ok(status) if status.leader == 0 => server.allow_stale_reads("has no leader"),
@@ -32,8 +34,17 @@ impl Server {
         Ok(server)
     }
 
-    /// Reads a range. If a linearizable read times out but a local one works, this and all later reads are local.
+    /// Reads a range.
     pub fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Exit> {
+        let Some(pinned) = self.pinned_revision else { return self.read(request) };
+        let revision = if request.revision > 0 { request.revision } else { pinned };
+        let mut response = self.read(&RangeRequest { revision, ..request.clone() })?;
+        response.header.get_or_insert_default().revision = pinned;
+        Ok(response)
+    }
+
+    /// If a linearizable read times out but a local one works, this and all later reads are local.
+    fn read(&mut self, request: &RangeRequest) -> Result<RangeResponse, Exit> {
         let local = RangeRequest { serializable: true, ..request.clone() };
         if self.may_be_stale {
             return self.session.call(&local);

@@ -95,6 +95,19 @@ impl Source {
         Ok(Source::Server(Box::new(Server::open(line)?)))
     }
 
+    /// The server, unless this is a backup.
+    pub fn server(&mut self) -> Option<&mut Server> {
+        if let Source::Server(server) = self { Some(server) } else { None }
+    }
+
+    /// Whether `key` can no longer be read at `revision`.
+    pub fn is_compacted(&mut self, key: &str, revision: i64) -> Result<bool, Exit> {
+        match self {
+            Source::Server(server) => server.is_compacted(key, revision),
+            Source::Backup(keyspace) => Ok(revision < keyspace.compacted),
+        }
+    }
+
     /// The current revision. A server is asked for `key`, which the user must be allowed to read.
     pub fn revision(&mut self, key: &str) -> Result<i64, Exit> {
         match self {
@@ -155,8 +168,9 @@ impl Source {
     }
 
     /// Visits every retained write up to revision `last`: first the puts that survived the last
-    /// compaction, in key order, and then the writes since, in revision order.
-    pub fn history(&mut self, keys: &Keys, last: i64, visit: Visitor<'_>) -> Result<(), Exit> {
+    /// compaction, in key order, and then the writes since, in revision order. Returns the oldest revision that can be read.
+    pub fn history(&mut self, keys: &Keys, last: i64, visit: Visitor<'_>) -> Result<i64, Exit> {
+        let mut first = 1;
         let until = Until::Revision(last);
         let mut has_begun = false;
         let mut outcome = self.try_replay(keys, 1, until, false, &mut |write| {
@@ -168,16 +182,17 @@ impl Source {
         {
             self.list(keys, oldest, &mut |write| if write.kv.mod_revision < oldest { visit(write) } else { Ok(()) })?;
             outcome = self.try_replay(keys, oldest, until, false, visit)?;
+            first = oldest;
         }
         match outcome {
-            Outcome::Complete => Ok(()),
+            Outcome::Complete => Ok(first),
             Outcome::Compacted(_) => Err(Exit::error("the history was compacted while it was being read: run the command again")),
         }
     }
 
     fn try_replay(&mut self, keys: &Keys, from: i64, until: Until, prev_kv: bool, visit: Visitor<'_>) -> Result<Outcome, Exit> {
         match (self, until) {
-            (Source::Server(server), _) => {
+            (Source::Server(server), _) if server.pinned_revision.is_none() || matches!(until, Until::Revision(_)) => {
                 let key = keys.start.clone();
                 let range_end = keys.end.clone();
                 // Without fragments, all events of a revision arrive in one message.
@@ -200,7 +215,7 @@ impl Source {
                 scan(keyspace, keys, last, &mut |write| if write.kv.mod_revision < from { Ok(()) } else { visit(write) })?;
                 Ok(Outcome::Complete)
             }
-            (Source::Backup(_), _) => Err(Exit::bad_args("a backup receives no new writes: omit --backup to follow a server")),
+            _ => Err(Exit::bad_args("a backup receives no new writes: omit --backup and --at to follow a server")),
         }
     }
 
