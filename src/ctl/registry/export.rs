@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::fields::{items, text};
+use super::lifecycle::{has_finished, is_namespace_default};
 use super::names::Name;
 use super::render::compact;
 
@@ -19,6 +20,10 @@ const TRANSIENT_FINALIZERS: [&str; 4] =
 const JOB_SELECTOR: &str = "/spec/selector /metadata/labels/controller-uid /metadata/labels/batch.kubernetes.io~1controller-uid \
     /spec/template/metadata/labels/controller-uid /spec/template/metadata/labels/batch.kubernetes.io~1controller-uid";
 
+/// The annotations with which a claim records that it has a volume.
+const CLAIM_BINDING: &str =
+    "/metadata/annotations/pv.kubernetes.io~1bind-completed /metadata/annotations/pv.kubernetes.io~1bound-by-controller";
+
 /// The order in which resources are applied. Pods and custom resources follow what they refer to, and `*` stands for all others. A
 /// new quota rejects objects until its controller has counted them.
 const ORDER: &str = "namespaces customresourcedefinitions persistentvolumes limitranges networkpolicies serviceaccounts secrets \
@@ -31,32 +36,30 @@ pub fn rank(resource: &str) -> Option<usize> {
 
 /// Whether a namespace's export leaves the stored object out, because a controller recreates it or because it would run again.
 pub fn is_left_out(name: &Name, object: &Value) -> bool {
-    let metadata = &object["metadata"];
-    let has_finished =
-        |condition: &Value| matches!(text(&condition["type"]), "Complete" | "Failed") && condition["status"] == "True";
-    match (name.resource.as_str(), name.name.as_str()) {
+    let is_controller = |owner: &Value| owner["controller"] == true || owner["kind"] == "Pod";
+    match name.resource.as_str() {
         // A controller would create another password, or an empty volume.
-        ("secrets" | "persistentvolumeclaims" | "namespaces", _) => false,
-        _ if items(&metadata["ownerReferences"]).iter().any(|owner| owner["controller"] == true || owner["kind"] == "Pod") => {
-            true
-        }
-        ("configmaps", "kube-root-ca.crt") => true,
-        ("serviceaccounts", "default") => {
-            [&object["imagePullSecrets"], &object["automountServiceAccountToken"], &metadata["annotations"]]
-                .iter()
-                .all(|field| field.is_null())
-        }
-        ("jobs", _) => items(&object["status"]["conditions"]).iter().any(has_finished),
-        ("pods", _) => matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed"),
-        _ => false,
+        "secrets" | "persistentvolumeclaims" | "namespaces" => false,
+        _ if items(&object["metadata"]["ownerReferences"]).iter().any(is_controller) => true,
+        _ => is_namespace_default(name, object) || has_finished(name, object),
     }
+}
+
+/// Makes a claim ask for a new volume, on any node.
+pub fn unbind_claim(claim: &mut Value) {
+    remove(claim, CLAIM_BINDING);
+    remove(claim, "/spec/volumeName /status /metadata/annotations/volume.kubernetes.io~1selected-node");
+}
+
+/// Whether a client has set `field`. One that the cluster has assigned does not appear in the managed fields.
+pub fn is_managed(managed_fields: &Value, field: &str) -> bool {
+    compact(managed_fields).contains(&format!("\"f:{field}\""))
 }
 
 /// Prepares an object of `resource`, such as `pods`.
 pub fn export(resource: &str, object: &mut Value) {
-    // A field that a client has set appears in the managed fields. One that the cluster has assigned does not.
-    let managed = compact(&object["metadata"]["managedFields"]);
-    let is_assigned = |field: &str| !managed.contains(&format!("\"f:{field}\""));
+    let managed = object["metadata"]["managedFields"].clone();
+    let is_assigned = |field: &str| !is_managed(&managed, field);
     remove(object, ALWAYS);
     if let Some(Value::Array(finalizers)) = object.pointer_mut("/metadata/finalizers") {
         finalizers.retain(|finalizer| !TRANSIENT_FINALIZERS.contains(&text(finalizer)));
@@ -74,10 +77,7 @@ pub fn export(resource: &str, object: &mut Value) {
         "deployments" => remove(object, "/metadata/annotations/deployment.kubernetes.io~1revision"),
         // With these, the volume and its restored claim would not bind again.
         "persistentvolumes" => remove(object, "/spec/claimRef/uid /spec/claimRef/resourceVersion"),
-        "persistentvolumeclaims" => remove(
-            object,
-            "/metadata/annotations/pv.kubernetes.io~1bind-completed /metadata/annotations/pv.kubernetes.io~1bound-by-controller",
-        ),
+        "persistentvolumeclaims" => remove(object, CLAIM_BINDING),
         // The token names the UID of its old ServiceAccount. The controller issues another.
         "secrets" if object["type"] == "kubernetes.io/service-account-token" => {
             remove(object, "/data /metadata/annotations/kubernetes.io~1service-account.uid");
@@ -120,7 +120,8 @@ pub fn set(object: &mut Value, field: &str, text: &str) {
     }
 }
 
-fn remove(object: &mut Value, pointers: &str) {
+/// Removes the fields at space-separated JSON pointers.
+pub fn remove(object: &mut Value, pointers: &str) {
     for (parent, field) in pointers.split(' ').filter_map(|pointer| pointer.rsplit_once('/')) {
         if let Some(Value::Object(fields)) = object.pointer_mut(parent) {
             fields.remove(&field.replace("~1", "/"));
