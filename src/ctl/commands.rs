@@ -12,7 +12,7 @@ use super::help::{find_command, global_flags, unknown_command};
 use super::k3s::K3s;
 use super::migrate::Migrate;
 use super::native::Native;
-use super::registry::Registry;
+use super::registry::{Registry, Undo};
 use super::restore::Restore;
 use super::status::Status;
 use super::verify::Verify;
@@ -58,6 +58,7 @@ const SNAPSHOT: Command = group(
 const VERIFY: Command =
     native("verify", "Check a stopped member's data directory, or salvage a corrupt one", Native::of::<Verify>());
 const DISK: Command = native("disk", "Move this board's store to another disk, or adopt the store there", Native::of::<Disk>());
+const UNDO: Command = native("undo", "Bring deleted Kubernetes objects back", Native::of::<Undo>());
 const RESTORE: Command =
     native("restore", "Restore this board's service from the newest good backup or salvage", Native::of::<Restore>());
 const CLUSTER: Command =
@@ -128,8 +129,18 @@ const OPTIONS: Command = command("options", "", "List the global flags, such as 
 
 /// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
 /// `ver` means `version`.
-const LOW_PRIORITY: [&str; 9] =
-    [CLUSTER.name, DISK.name, RESTORE.name, SNAPSHOT.name, VERIFY.name, AUTH.name, ROLE.name, CHECK.name, COMPLETION.name];
+const LOW_PRIORITY: [&str; 10] = [
+    UNDO.name,
+    CLUSTER.name,
+    DISK.name,
+    RESTORE.name,
+    SNAPSHOT.name,
+    VERIFY.name,
+    AUTH.name,
+    ROLE.name,
+    CHECK.name,
+    COMPLETION.name,
+];
 
 /// The commands when the binary is named `etcdutl`.
 static ETCDUTL: Command = group(
@@ -257,7 +268,8 @@ pub static ROOT: Command = group(
         AUTH,
         USER,
         ROLE,
-        native("registry", "Inspect Kubernetes's objects and writes, or bring deleted ones back", Native::of::<Registry>()),
+        native("registry", "Inspect Kubernetes's objects and writes", Native::of::<Registry>()),
+        UNDO,
         native("status", "Show a summary of a Bramble member's health, cluster and storage", Native::of::<Status>()),
         command(
             "make-mirror",
@@ -423,9 +435,15 @@ mod tests {
 
     #[test]
     fn abbreviations_prefer_common_commands() {
-        for (word, name) in
-            [("a", "alarm"), ("au", "auth"), ("comp", "compaction"), ("ch", "check"), ("r", "registry"), ("re", "registry")]
-        {
+        for (word, name) in [
+            ("a", "alarm"),
+            ("au", "auth"),
+            ("comp", "compaction"),
+            ("ch", "check"),
+            ("r", "registry"),
+            ("re", "registry"),
+            ("u", "user"),
+        ] {
             assert_eq!(ROOT.find(word).map(|command| command.name), Some(name));
         }
     }

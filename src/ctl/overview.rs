@@ -7,7 +7,7 @@ use super::help::{page, table};
 pub const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Everyday commands (on a board, run them with sudo)",
-        &["status", "k3s", "backup", "restore", "registry", "disk", "cluster"],
+        &["status", "k3s", "backup", "undo", "restore", "registry", "disk", "cluster"],
     ),
     ("Keys", &["get", "put", "del", "txn", "watch", "lease", "lock", "elect", "make-mirror"]),
     ("Members", &["endpoint", "member", "move-leader", "compaction", "defrag", "alarm", "check"]),

@@ -7,6 +7,7 @@ mod escaping;
 mod long_running;
 mod registry;
 mod registry_scale;
+mod undo;
 
 use std::process::Command;
 use std::time::Duration;

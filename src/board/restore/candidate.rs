@@ -191,7 +191,7 @@ fn dated(chain: &Chain) -> DatedRevision {
 
 /// Prints the ways to undo a mistake. `--at` is among them if a log reaches back far enough for it.
 fn suggest_going_back(histories: Histories<'_>, request: &RestoreArgs) {
-    println_lossy!("To bring deleted Kubernetes objects back, start with: sudo bramble registry deleted");
+    println_lossy!("To bring deleted Kubernetes objects back, run: sudo bramble undo");
     let selection = Selection { at: EXAMPLE_AGE.parse().ok(), ..request.to_selection() };
     if matches!(histories.timeline.choose(&selection, &histories.asker()), Answer::Chosen(choice) if choice.replays[0].0.piece_count() > 0)
     {

@@ -38,6 +38,7 @@ mod replay;
 mod schema;
 mod server;
 mod source;
+mod undo;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -56,6 +57,7 @@ use contents::Contents;
 use names::Name;
 use replay::Until;
 use source::{Keys, Source};
+pub use undo::Undo;
 
 impl Run for Registry {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {

@@ -8,7 +8,7 @@ mod interchange;
 mod live_copy;
 mod log;
 mod restore_if_empty;
-mod scheduled;
+pub mod scheduled;
 mod sources;
 mod verify;
 

@@ -29,7 +29,7 @@ fn start_on_request(server: &mut Server) {
 }
 
 /// Asks for a backup as `bramble backup` does, and returns the member's answer.
-pub(super) fn request(server: &Server) -> Result<String, String> {
+pub fn request(server: &Server) -> Result<String, String> {
     let member = server.data_dir().join("member");
     fs::write(member.join("backup-request"), "").unwrap();
     until("the request to be accepted", || (!member.join("backup-request").exists()).then_some(()));

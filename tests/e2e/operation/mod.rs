@@ -12,6 +12,7 @@ mod site;
 mod start;
 mod table;
 mod target;
+mod undo;
 mod unfinished_restore;
 
 #[test]

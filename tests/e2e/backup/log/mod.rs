@@ -1,7 +1,7 @@
 //! The backup log in a directory, and restores that replay it.
 
+mod deleted;
 mod model;
-mod undo;
 
 use std::time::{Duration, SystemTime};
 

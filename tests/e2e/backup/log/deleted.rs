@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::support::cluster::members::Cluster;
 
 fn store(server: &Server, path: &str, kind: &str, mut object: Value) {
     object["apiVersion"] = "v1".into();
@@ -111,4 +112,90 @@ fn deletion_before_a_rename_is_found() {
         assert!(keys(&restore(place, &[]).0).contains(name));
     }
     assert!(restore(text(dir.path()), &["--member=renamed"]).1.contains("--member m1 --history 2"));
+}
+
+#[test]
+fn key_history_fills_in_for_a_log_and_the_rest_is_named() {
+    let dir = TempDir::new().unwrap();
+    let server = start(dir.path(), &["--backup-log-interval=0"]);
+    let url = server.url();
+    let flags = ["registry", "--backup", text(dir.path()), "--endpoints", &url, "--show-secrets"];
+    let registry = |line: &str| bramble(&Vec::from_iter(flags.into_iter().chain(line.split(' '))));
+    fill(&server);
+    server.client().call(&compact(15));
+    server.client().call(&delete("/registry/secrets/shop/a"));
+    for place in ["the server's key history", "the key history in"] {
+        let listing = registry("deleted");
+        assert_eq!(rows(&listing), ["secrets/shop/a 15"]);
+        assert!(listing.stderr.contains("(revisions 2 to 15)"), "{}", listing.stderr);
+        let export = registry("export -n shop --at 15");
+        assert!(kinds(&export).contains("Secret") && export.stderr.contains(place), "{}", export.stderr);
+        request(&server).unwrap();
+        server.client().call(&compact(server.client().call(&put("tick", "")).revision()));
+    }
+    assert!(registry("export -n shop --at 16").stderr.contains("this backup has no log"));
+}
+
+#[test]
+fn export_drops_lost_volumes_and_names_what_needs_care() {
+    let server = Server::start();
+    fill(&server);
+    store(&server, "persistentvolumes/disk", "PersistentVolume", json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}));
+    store(&server, "example.com/carts/shop/a", "Cart", json!({"status": {"finished": true}}));
+    store(&server, "clusterroles/shop", "ClusterRole", json!({}));
+    for path in ["persistentvolumeclaims/shop/a", "persistentvolumes/disk", "example.com/carts/shop/a", "clusterroles/shop"] {
+        server.client().call(&delete(format!("/registry/{path}")));
+    }
+    store(&server, "secrets/shop/a", "Secret", json!({"data": {"password": "bmV3"}}));
+    let export = bramble(&["registry", "export", "-nshop", "--at=17", "--show-secrets", "--endpoints", &server.url()]);
+    assert_eq!(kinds(&export), "Namespace Secret PersistentVolumeClaim Service Cart");
+    assert!(!export.success().contains("disk"));
+    for warning in [
+        "a claim: persistentvolumeclaims/shop/a\n",
+        "that back: secrets/shop/a\n",
+        "work: carts.example.com/shop/a\n",
+        "the export: clusterroles/shop\n",
+    ] {
+        assert!(export.stderr.contains(warning), "{}", export.stderr);
+    }
+}
+
+#[test]
+fn new_cluster_is_compared_with_old_backups_by_name() {
+    let dir = TempDir::new().unwrap();
+    let old = start(dir.path(), &[]);
+    fill(&old);
+    put_and_wait(&old, "later");
+    let new = Server::start();
+    let flags = ["--backup", text(dir.path()), "--endpoints", &new.url(), "-nshop2"];
+    assert_eq!(rows(&bramble(&[&["registry", "deleted"], &flags[..]].concat())), ["pods/shop2/a 16"]);
+    bramble(&[&["undo", "--yes"], &flags[..]].concat()).failure(1, "not those of the running store");
+}
+
+#[test]
+fn peers_fill_the_gap_of_a_member_and_an_undo_needs_only_a_quorum() {
+    let dir = TempDir::new().unwrap();
+    let place = text(dir.path());
+    let mut cluster = Cluster::of(under_test(), 3, &[&format!("--backup-dir={place}"), EVERY_SECOND]);
+    cluster.call_with_retry(0, &put("/registry/namespaces/kube-system", "{}"));
+    cluster.wait_converged();
+    (0..3).for_each(|member| _ = request(cluster.server(member)).unwrap());
+    // Only this member's log will reach the end, but it misses the object.
+    cluster.terminate(2);
+    cluster.call_with_retry(0, &put("/registry/clusterroles/brief", "{}"));
+    cluster.call_with_retry(0, &delete("/registry/clusterroles/brief"));
+    put_and_wait(cluster.server(0), "later");
+    cluster.call_with_retry(0, &compact(cluster.call_with_retry(0, &put("tick", "")).revision()));
+    cluster.terminate(1);
+    cluster.add_flag(1, "--backup-log-interval=0");
+    cluster.spawn(1);
+    cluster.spawn(2);
+    cluster.wait_ready();
+    cluster.terminate(0);
+    cluster.call_with_retry(2, &put("tick", ""));
+    put_and_wait(cluster.server(2), "last");
+
+    assert!(bramble(&["registry", "deleted", "--backup", place]).success().contains("clusterroles/brief"));
+    bramble(&["undo", "clusterrole", "brief", "--yes", "--backup", place, "--endpoints", &cluster.server(2).url()]).success();
+    assert_eq!(cluster.call_with_retry(1, &key("/registry/clusterroles/brief")).count, 1);
 }

@@ -1,0 +1,54 @@
+//! The past and present objects of a cluster, decoded.
+
+use serde_json::Value;
+
+use super::super::decode::{Undecodable, decode};
+use super::super::fields::text;
+use super::super::names::Name;
+use super::super::past::{Past, Version};
+use super::keyring::Keyring;
+
+/// The facts on which an undo decides.
+pub struct Cluster<'v> {
+    pub past: Past<'v>,
+    /// `None` if the API server's configuration is unknown.
+    pub keyring: Option<Keyring>,
+}
+
+impl Cluster<'_> {
+    pub fn bytes(&self, put: &Version) -> Vec<u8> {
+        self.past.values.get(put.value)
+    }
+
+    /// The object that `put` has written. It is null if it cannot be decoded or decrypted.
+    pub fn object(&self, name: &Name, put: &Version) -> Value {
+        let bytes = self.bytes(put);
+        match (decode(&bytes), &self.keyring) {
+            (Err(Undecodable::Encrypted(_)), Some(keyring)) => {
+                let candidates = keyring.decrypt(&name.key(&self.past.view.prefix), &bytes);
+                let mut objects = candidates.iter().filter_map(|plain| decode(plain).ok());
+                objects.find(|object| object["metadata"]["name"] == name.name).unwrap_or_default()
+            }
+            (decoded, _) => decoded.unwrap_or_default(),
+        }
+    }
+
+    pub fn exists(&self, name: &Name) -> bool {
+        self.past.versions.current(name).is_some()
+    }
+
+    /// The object as it is now.
+    pub fn current(&self, name: &Name) -> Option<Value> {
+        self.past.versions.current(name).map(|put| self.object(name, put))
+    }
+
+    /// The object's last known value, even if it is deleted.
+    pub fn last_known(&self, name: &Name) -> Option<Value> {
+        self.past.versions.last_put(name).map(|put| self.object(name, put))
+    }
+}
+
+/// The object's UID; empty if it is unreadable.
+pub fn uid(object: &Value) -> &str {
+    text(&object["metadata"]["uid"])
+}

@@ -1,0 +1,284 @@
+//! Finds each deletion, and the deletion that has caused it.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::super::fields::{items, text};
+use super::super::lifecycle::{
+    has_finished, helm_record, is_bookkeeping, is_namespace_default, is_reclaimed, is_terminating, is_uninstalling,
+};
+use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
+use super::super::past::{Generation, Version};
+use super::cluster::{Cluster, uid};
+
+/// The resources that their controller creates again. What else an operator owns may hold state, so it returns.
+const RECREATED: [&str; 6] = ["pods", "replicasets", "controllerrevisions", "endpointslices", "endpoints", "resourceclaims"];
+/// The labels of objects that a controller maintains without owning them.
+const MAINTAINED_LABELS: [&str; 2] = ["kube-aggregator.kubernetes.io/automanaged", "svccontroller.k3s.cattle.io/svcname"];
+/// k3s uninstalls a release when the object of this resource with its name is deleted.
+const K3S_CHARTS: &str = "helmcharts.helm.cattle.io";
+
+/// The end of one object. It may still be in progress.
+pub struct Deletion<'c> {
+    pub name: &'c Name,
+    /// The revision that created the object.
+    pub created: i64,
+    /// The last known value before the deletion began.
+    pub intact: Option<&'c Version>,
+    /// The deletion had begun by this revision.
+    pub begun_by: i64,
+    pub gone_by: Option<i64>,
+    /// The index of the deletion that has led to this one.
+    pub cause: Option<usize>,
+    /// Without a cause, this is a controller's everyday work.
+    pub is_routine: bool,
+    /// The object is Helm's newest record of a release, so the release has gone with it.
+    pub ends_release: bool,
+    /// The same object has been back since.
+    pub was_undone: bool,
+    pub uid: String,
+    pub owner_uids: Vec<String>,
+    /// The namespace and the name of the Helm release that the object belongs to.
+    pub release: Option<(String, String)>,
+}
+
+impl Deletion<'_> {
+    /// The last revision at which the deletion is known not to have begun.
+    pub fn intact_at(&self) -> i64 {
+        self.intact.map_or(self.created, |put| put.until)
+    }
+
+    /// Whether every write up to the deletion is known.
+    pub fn is_exact(&self) -> bool {
+        self.intact_at() + 1 == self.begun_by
+    }
+}
+
+/// All known deletions, by name and then oldest first. It leaves out the objects that never return.
+pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
+    let versions = &cluster.past.versions;
+    let mut deletions = Vec::new();
+    for name in versions.names().filter(|name| !is_bookkeeping(name)) {
+        let mut later_identities = Vec::new();
+        let first = deletions.len();
+        let generations = Vec::from_iter(versions.generations(name));
+        for (at, generation) in generations.iter().enumerate().rev() {
+            deletions.extend(deletion_of(cluster, *generation, &later_identities));
+            if at > 0 {
+                later_identities.push(identity(&cluster.object(name, &generation.puts[0]), &generation.puts[0]));
+            }
+        }
+        deletions[first..].reverse();
+    }
+    link_causes(cluster, &mut deletions);
+    deletions
+}
+
+/// The deletion at `index`, its cause, the cause of that, and so on.
+pub fn lineage(deletions: &[Deletion<'_>], index: usize) -> impl Iterator<Item = usize> {
+    std::iter::successors(Some(index), |at| deletions[*at].cause)
+}
+
+/// The first deletion in that [`lineage`].
+pub fn root_of(deletions: &[Deletion<'_>], index: usize) -> usize {
+    lineage(deletions, index).last().unwrap_or(index)
+}
+
+/// The index of the last deletion of `name`.
+pub fn last_of(deletions: &[Deletion<'_>], name: &Name) -> Option<usize> {
+    deletions.partition_point(|deletion| deletion.name <= name).checked_sub(1).filter(|at| deletions[*at].name == name)
+}
+
+/// Whether Kubernetes creates the object again, or has no more use for it.
+pub fn is_derived(cluster: &Cluster<'_>, name: &Name, object: &Value) -> bool {
+    let metadata = &object["metadata"];
+    let recreates = |owner: &Value| match text(&owner["kind"]) {
+        // A StatefulSet that shrinks hands its claim to the Pod too.
+        "Pod" if name.resource == CLAIMS => name.name.starts_with(text(&owner["name"])),
+        "Pod" | "Node" => owner["apiVersion"] == "v1",
+        "CronJob" => name.resource == "jobs",
+        _ => owner["controller"] == true && RECREATED.contains(&name.resource.as_str()),
+    };
+    let has_selector = |service: Value| service["spec"]["selector"].is_object();
+    match name.resource.as_str() {
+        _ if is_bookkeeping(name) || items(&metadata["ownerReferences"]).iter().any(recreates) => true,
+        _ if MAINTAINED_LABELS.iter().any(|label| metadata["labels"][label].is_string()) => true,
+        "endpoints" => cluster.last_known(&Name::new("services", &name.namespace, &name.name)).is_some_and(has_selector),
+        VOLUMES => is_reclaimed(object),
+        _ => is_namespace_default(name, object),
+    }
+}
+
+fn deletion_of<'c>(cluster: &Cluster<'_>, generation: Generation<'c>, later_identities: &[String]) -> Option<Deletion<'c>> {
+    let Generation { name, puts, gone_by } = generation;
+    // This spares decoding most of the store. Without an earlier value, such an object could not return anyway.
+    if gone_by.is_none() && puts.len() == 1 && name.resource != NAMESPACES {
+        return None;
+    }
+    let ends_release = is_newest_record(cluster, name, generation.last().until);
+    let mut count = puts.len();
+    let mut object = cluster.object(name, generation.last());
+    if is_derived(cluster, name, &object) {
+        return None;
+    }
+    if object.is_null() && ends_release && seems_uninstalled(cluster, generation) {
+        count -= 1;
+    }
+    while count > 0 && (is_terminating(&object) || is_uninstalling(name, &object)) {
+        count -= 1;
+        object = puts[..count].last().map_or(object, |put| cluster.object(name, put));
+    }
+    // A kubelet also marks a deleted Pod as finished.
+    if name.resource == "pods" && has_finished(name, &object) {
+        return None;
+    }
+    let intact = puts[..count].last();
+    Some(Deletion {
+        name,
+        created: puts[0].created,
+        intact,
+        begun_by: puts.get(count).map(|put| put.revision).or(gone_by)?,
+        gone_by,
+        cause: None,
+        is_routine: helm_record(name).map_or_else(|| is_routine(name, &object), |_| !ends_release),
+        ends_release,
+        was_undone: intact.is_some_and(|put| later_identities.contains(&identity(&object, put))),
+        uid: uid(&object).to_owned(),
+        owner_uids: items(&object["metadata"]["ownerReferences"]).iter().map(|owner| text(&owner["uid"]).to_owned()).collect(),
+        release: release_of(name, &object),
+    })
+}
+
+/// Tells an object that has returned from a new one with its name.
+fn identity(object: &Value, put: &Version) -> String {
+    if uid(object).is_empty() { put.value.checksum.to_string() } else { uid(object).to_owned() }
+}
+
+fn is_routine(name: &Name, object: &Value) -> bool {
+    let metadata = &object["metadata"];
+    match name.resource.as_str() {
+        NAMESPACES | DEFINITIONS => false,
+        _ if !items(&metadata["ownerReferences"]).is_empty() => true,
+        _ if metadata["generateName"].is_string() || metadata["annotations"]["helm.sh/hook"].is_string() => true,
+        "jobs" => object["spec"]["ttlSecondsAfterFinished"].is_number() && has_finished(name, object),
+        "pods" => runs_once(object),
+        "secrets" => name.name.starts_with("bootstrap-token-") || name.name.ends_with(".node-password.k3s"),
+        _ => false,
+    }
+}
+
+/// Whether a Pod is meant to end.
+pub fn runs_once(pod: &Value) -> bool {
+    matches!(text(&pod["spec"]["restartPolicy"]), "Never" | "OnFailure")
+}
+
+fn release_of(name: &Name, object: &Value) -> Option<(String, String)> {
+    let annotation = |key: &str| object["metadata"]["annotations"][key].as_str().map(str::to_owned);
+    match helm_record(name) {
+        Some((release, _)) => Some((name.namespace.clone(), release.to_owned())),
+        None => annotation("meta.helm.sh/release-namespace").zip(annotation("meta.helm.sh/release-name")),
+    }
+}
+
+/// All known records of the release that `record` belongs to, with their versions.
+pub fn records_beside<'c>(cluster: &'c Cluster<'_>, record: &Name) -> Vec<(&'c Name, u32)> {
+    let Some((release, _)) = helm_record(record) else { return Vec::new() };
+    let stem = record.name.trim_end_matches(|c: char| c.is_ascii_digit());
+    let names = cluster.past.versions.names_from(Name::new(&record.resource, &record.namespace, stem));
+    let similar = names.take_while(|name| name.namespace == record.namespace && name.name.starts_with(stem));
+    similar
+        .filter_map(|name| helm_record(name).filter(|(other, _)| *other == release).map(|(_, version)| (name, version)))
+        .collect()
+}
+
+/// Helm prunes the older records of a release that goes on.
+fn is_newest_record(cluster: &Cluster<'_>, name: &Name, revision: i64) -> bool {
+    let Some((_, own)) = helm_record(name) else { return false };
+    let outlives = |other: &Name| {
+        // After a gap, the newer record is first seen at the revision that lacks this one.
+        let next = cluster.past.versions.gaps().find(|(last, _)| *last == revision).map_or(revision, |(_, next)| next);
+        [revision, next].iter().any(|revision| cluster.past.versions.at(other, *revision).is_some())
+    };
+    !records_beside(cluster, name).iter().any(|(other, version)| *version > own && outlives(other))
+}
+
+/// Whether the last write to a record that cannot be decrypted was probably that of `helm uninstall`.
+fn seems_uninstalled(cluster: &Cluster<'_>, record: Generation<'_>) -> bool {
+    let last = record.last();
+    let namespace = Name::cluster_wide(NAMESPACES, &record.name.namespace);
+    let then = cluster.past.versions.at(&namespace, last.until);
+    let went_with_namespace = then.is_some_and(|put| is_terminating(&cluster.object(&namespace, put)));
+    record.puts.len() > 1 && record.gone_by == Some(last.until + 1) && !went_with_namespace
+}
+
+/// How one deletion names another that may have caused it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Link<'d> {
+    Namespace(&'d str),
+    Definition(&'d str),
+    Release(&'d (String, String)),
+    Chart(&'d str),
+    Owner(&'d str),
+}
+
+impl Deletion<'_> {
+    /// The link by which the deletions of its contents name this one.
+    fn as_container(&self) -> Option<Link<'_>> {
+        match self.name.resource.as_str() {
+            NAMESPACES => Some(Link::Namespace(&self.name.name)),
+            DEFINITIONS => Some(Link::Definition(&self.name.name)),
+            K3S_CHARTS => Some(Link::Chart(&self.name.name)),
+            _ if self.ends_release => self.release.as_ref().map(Link::Release),
+            _ => None,
+        }
+    }
+
+    /// The links to its possible causes.
+    fn links(&self) -> Vec<Link<'_>> {
+        let mut links = vec![Link::Namespace(&self.name.namespace), Link::Definition(&self.name.resource)];
+        links.extend(self.release.as_ref().map(Link::Release));
+        if self.ends_release
+            && let Some((_, release)) = &self.release
+        {
+            links.push(Link::Chart(release));
+        }
+        links.extend(self.owner_uids.iter().map(|uid| Link::Owner(uid)));
+        links
+    }
+}
+
+/// Gives each deletion the earliest of those that were under way when it began.
+fn link_causes(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
+    let mut index: BTreeMap<Link<'_>, Vec<usize>> = BTreeMap::new();
+    for (at, deletion) in deletions.iter().enumerate() {
+        for link in deletion.as_container().into_iter().chain([Link::Owner(&deletion.uid)]) {
+            index.entry(link).or_default().push(at);
+        }
+    }
+    let mut causes = Vec::new();
+    for (at, effect) in deletions.iter().enumerate() {
+        let explains = |link: &Link<'_>, cause: &Deletion<'_>| {
+            // The garbage collector may take any time.
+            let is_over = !matches!(link, Link::Owner(_))
+                && cause.gone_by.is_some_and(|gone_by| cluster.past.clock.has_pause(gone_by, effect.intact_at()));
+            effect.created <= cause.begun_by && effect.begun_by > cause.intact_at() && !is_over
+        };
+        let mut candidates = Vec::new();
+        for link in effect.links() {
+            candidates.extend(
+                index
+                    .get(&link)
+                    .into_iter()
+                    .flatten()
+                    .copied()
+                    .filter(|cause| *cause != at && explains(&link, &deletions[*cause])),
+            );
+        }
+        causes.push(candidates.into_iter().min_by_key(|cause| deletions[*cause].begun_by));
+    }
+    for (at, cause) in causes.into_iter().enumerate() {
+        // Within a gap, each of two deletions can seem to precede the other.
+        deletions[at].cause = cause.filter(|cause| lineage(deletions, *cause).all(|ancestor| ancestor != at));
+    }
+}

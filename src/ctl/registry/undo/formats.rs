@@ -1,0 +1,107 @@
+//! Decides whether the API server can still read a stored value. One that it cannot read fails every list of its resource.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::super::decode::{decode, encryption_provider};
+use super::super::fields::{items, text};
+use super::super::names::{DEFINITIONS, Name};
+use super::cluster::Cluster;
+use super::keyring::IDENTITY;
+
+/// The formats of the existing objects, which the API server evidently reads. Each resource is surveyed on first use.
+#[derive(Default)]
+pub struct Formats {
+    providers: BTreeMap<String, BTreeSet<String>>,
+    api_versions: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Formats {
+    /// Checks the stored `bytes`, whose decoded `object` may be null. The error is the reason to leave it out.
+    pub fn check(&mut self, cluster: &Cluster<'_>, name: &Name, bytes: &[u8], object: &Value) -> Result<(), String> {
+        self.check_key(cluster, name, &provider(bytes), object)?;
+        if object.is_null() {
+            // These have neither versions nor addresses to check.
+            let is_plain_data = matches!(name.resource.as_str(), "secrets" | "configmaps");
+            return match decode(bytes) {
+                Err(problem) if !is_plain_data || provider(bytes) == IDENTITY => Err(problem.to_string()),
+                _ => Ok(()),
+            };
+        }
+        let version = text(&object["apiVersion"]);
+        // The API server still stores these two as v1beta1.
+        let is_permanent = [DEFINITIONS, "apiservices"].contains(&name.resource.as_str())
+            || !version.contains("alpha") && !version.contains("beta");
+        if name.definition().is_some() || is_permanent {
+            return Ok(());
+        }
+        let in_use = self.api_versions.entry(name.resource.clone()).or_insert_with(|| {
+            let existing = cluster.past.versions.existing(&name.resource);
+            existing.map(|(name, put)| text(&cluster.object(name, put)["apiVersion"]).to_owned()).collect()
+        });
+        if in_use.contains(version) { Ok(()) } else { Err(format!("Kubernetes may have retired {version} since")) }
+    }
+
+    fn check_key(&mut self, cluster: &Cluster<'_>, name: &Name, own: &str, object: &Value) -> Result<(), String> {
+        let in_use = self.providers.entry(name.resource.clone()).or_insert_with(|| {
+            cluster.past.versions.existing(&name.resource).map(|(_, put)| provider(&cluster.bytes(put))).collect()
+        });
+        let group = text(&object["apiVersion"]).split_once('/').map_or("", |(group, _)| group);
+        let configured = cluster.keyring.as_ref().map(|keyring| keyring.providers(&name.resource, group));
+        let is_usable = match &configured {
+            None => in_use.contains(own) || own == IDENTITY && in_use.is_empty(),
+            Some(providers) if own == IDENTITY => providers.contains(&own),
+            // A key with the same name may have taken its place.
+            Some(_) if object.is_null() && !own.starts_with("kms:") => false,
+            // A further key that no object uses is about to be removed, or has not been loaded yet.
+            Some(providers) => providers.first() == Some(&own) || providers.contains(&own) && in_use.contains(own),
+        };
+        match configured {
+            _ if is_usable => Ok(()),
+            _ if own == IDENTITY => Err("the API server may now read only encrypted values".to_owned()),
+            Some(_) => Err(format!("the key {own} has been retired. Make it the API server's first key again, and repeat this")),
+            None => Err(format!("the key {own} may have been retired. To check it, run this with sudo beside an API server")),
+        }
+    }
+}
+
+fn provider(value: &[u8]) -> String {
+    encryption_provider(value).unwrap_or_else(|| IDENTITY.to_owned())
+}
+
+/// The types of the objects that a CustomResourceDefinition can decode.
+pub struct CustomTypes {
+    kind: String,
+    is_namespaced: bool,
+    versions: Vec<String>,
+}
+
+impl CustomTypes {
+    pub fn of(definition: &Value) -> CustomTypes {
+        let spec = &definition["spec"];
+        // A version that is not among these may be removed at any time.
+        let stored = definition["status"]["storedVersions"].as_array();
+        let names = items(&spec["versions"]).iter().map(|version| &version["name"]);
+        CustomTypes {
+            kind: text(&spec["names"]["kind"]).to_owned(),
+            is_namespaced: spec["scope"] != "Cluster",
+            versions: names
+                .filter(|name| stored.is_none_or(|stored| stored.contains(name)))
+                .map(|name| text(name).to_owned())
+                .collect(),
+        }
+    }
+
+    /// The error is the reason to leave `object` out.
+    pub fn check(&self, name: &Name, object: &Value) -> Result<(), String> {
+        let version = text(&object["apiVersion"]).rsplit('/').next().unwrap_or_default();
+        if !self.versions.iter().any(|known| known == version) {
+            return Err(format!("the CRD no longer stores version {version}"));
+        }
+        if object["kind"] != self.kind || self.is_namespaced == name.namespace.is_empty() {
+            return Err("the CRD has another kind or scope now".to_owned());
+        }
+        Ok(())
+    }
+}

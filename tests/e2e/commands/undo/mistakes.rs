@@ -1,0 +1,142 @@
+//! Which deletions make a mistake, and where they are found.
+
+use super::*;
+
+const RECORD: &str = "secrets/shop/sh.helm.release.v1.web.v";
+
+fn record(status: &str) -> Value {
+    json!({"metadata": {"labels": {"status": status}}})
+}
+
+#[test]
+fn namespace_returns_as_it_was_with_owners_first() {
+    let store = Store::start();
+    let finished = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
+    for (path, object) in [
+        (CARTS, definition(&["v1"], &["v1"])),
+        ("example.com/carts/shop/a", cart("v1")),
+        ("example.com/carts/shop/b", cart("v1")),
+        ("statefulsets/shop/db", owned_by("example.com/carts/shop/a")),
+        ("persistentvolumeclaims/shop/db", owned_by("statefulsets/shop/db")),
+        ("secrets/shop/db", owned_by("statefulsets/shop/db")),
+        ("pods/shop/db-0", owned_by("statefulsets/shop/db")),
+        ("configmaps/shop/kube-root-ca.crt", json!({})),
+        ("configmaps/shop/unwanted", json!({})),
+        ("jobs/shop/done", finished.clone()),
+        ("jobs/shop/running", json!({})),
+        ("clusterroles/shop", json!({})),
+    ] {
+        store.put(path, object);
+    }
+    store.delete("configmaps/shop/unwanted");
+    store.pause();
+    store.delete_shop();
+    store.delete(&format!("clusterroles/shop {CARTS}"));
+    assert_eq!(store.listed(), ["namespace shop and 2 more: 10", "configmaps/shop/unwanted: 1"]);
+
+    assert_says(&store.undo("-n shop --dry-run", ""), &["Write 9 objects", "Dry run"]);
+    store.run("undo -n shop").failure(1, "add --yes");
+    let order = "namespaces/shop clusterroles/shop jobs/shop/done example.com/carts/shop/a statefulsets/shop/db \
+                 persistentvolumeclaims/shop/db example.com/carts/shop/b secrets/shop/db";
+    let text = store.undo("-n shop", &format!("{CARTS} {order}"));
+    assert_eq!(store.get("namespaces/shop"), completed("namespaces/shop", json!({})));
+    assert_eq!(store.get("jobs/shop/done"), completed("jobs/shop/done", finished));
+    let export = text.lines().find_map(|line| line.strip_prefix("  To export it: sudo bramble ")).unwrap();
+    assert_says(&store.run(export).success(), &["name: running"]);
+    assert_says(&store.undo("-n shop", ""), &["left out jobs/shop/running"]);
+
+    // The garbage collector may take a dependent again.
+    store.delete("secrets/shop/db");
+    store.undo("-n shop", "secrets/shop/db");
+}
+
+#[test]
+fn release_returns_as_deployed_and_routine_is_not_listed() {
+    let store = Store::start();
+    let member =
+        json!({"metadata": {"annotations": {"meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop"}}});
+    for (version, status) in [(8, "superseded"), (9, "superseded"), (10, "deployed")] {
+        store.put(&format!("{RECORD}{version}"), record(status));
+    }
+    store.put("deployments/shop/web", member.clone());
+    store.put("clusterroles/web", member);
+    store.put("secrets/shop/rotated", owned_by("deployments/shop/web"));
+    store.put("replicasets/shop/web-1", owned_by("deployments/shop/web"));
+    store.put("ipaddresses/10.43.0.9", json!({}));
+    store.put("configmaps/shop/other", json!({}));
+    store.delete(&format!("{RECORD}8 secrets/shop/rotated replicasets/shop/web-1 ipaddresses/10.43.0.9"));
+    assert!(store.listed().is_empty());
+
+    // Helm writes its record again for each hook.
+    store.put(&format!("{RECORD}10"), record("uninstalling"));
+    store.put(&format!("{RECORD}10"), record("uninstalling"));
+    store.delete(&format!("deployments/shop/web clusterroles/web {RECORD}9 {RECORD}10 configmaps/shop/other"));
+    assert_eq!(store.listed(), ["configmaps/shop/other: 1", "Helm release shop/web: 4"]);
+    store.put(&format!("{RECORD}1"), record("deployed"));
+    assert_says(&store.undo("release shop/web --dry-run", ""), &["installed the release again"]);
+    store.delete(&format!("{RECORD}1"));
+    store.undo("release web -n shop --at 10", &format!("{RECORD}10 {RECORD}9 clusterroles/web deployments/shop/web"));
+    assert_eq!(store.get(&format!("{RECORD}10"))["metadata"]["labels"]["status"], "deployed");
+
+    store.put("configmaps/shop/unrelated", json!({}));
+    store.delete_shop();
+    store.put("namespaces/shop", json!({}));
+    store.undo("release shop/web", &format!("{RECORD}10 {RECORD}9 deployments/shop/web"));
+}
+
+#[test]
+fn names_and_moments_select_and_survivors_stay() {
+    let store = Store::start();
+    store.put(CARTS, definition(&["v1"], &["v1"]));
+    store.put("example.com/carts/shop/a", cart("v1"));
+    for name in ["a", "b", "c", "kept"] {
+        store.put(&format!("configmaps/shop/{name}"), json!({}));
+    }
+    store.delete("configmaps/shop/a");
+    store.pause();
+    let moment = store.now();
+    store.delete("configmaps/shop/b example.com/carts/shop/a");
+    store.pause();
+    store.put("configmaps/shop/temporary", json!({}));
+    store.delete("configmaps/shop/temporary configmaps/shop/c");
+    store.put("configmaps/shop/kept", json!({"data": {"a": "b"}}));
+
+    store.undo("ct shop/a", "example.com/carts/shop/a");
+    assert_says(&store.undo("ct shop/a", ""), &["Nothing is left"]);
+    let text = store.undo(&format!("-n shop --at {moment}"), "configmaps/shop/b configmaps/shop/c");
+    assert_says(&text, &["as they are now: configmaps/shop/kept."]);
+    store.run("undo cm a --yes").failure(1, "found no such deletion");
+    for args in ["--yes", "cm", "cm a b", "--namespace="] {
+        store.run(&format!("undo {args}")).failure(128, "name what to undo");
+    }
+}
+
+#[test]
+fn gap_is_named_and_an_outdated_schedule_does_not_repeat() {
+    let dir = tempfile::tempdir().unwrap();
+    let place = dir.path().display();
+    let builder = Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0");
+    let store = Store::on(builder.start());
+    store.put("cronjobs/shop/nightly", json!({"status": {"lastScheduleTime": "2001-01-01T00:00:00Z"}}));
+    crate::e2e::backup::scheduled::request(&store.server).unwrap();
+    store.delete_shop();
+    store.server.client().call(&compact(store.pause()));
+    let deleted_by = store.now();
+    assert_says(&store.undo("-n shop", ""), &["only the server's key history", "reach back only to", "found no such deletion"]);
+    let text = store.undo(&format!("-n shop --backup {place}"), "namespaces/shop cronjobs/shop/nightly");
+    assert_says(&text, &["(revisions 3 to 8)", "Deleted: before "]);
+    assert_eq!(store.get("cronjobs/shop/nightly")["status"]["lastScheduleTime"], deleted_by);
+}
+
+#[test]
+fn interrupted_undo_is_finished_by_the_next() {
+    let store = Store::start();
+    store.put("configmaps/shop/a", json!({}));
+    store.put("secrets/shop/large", json!({"data": {"a": "x".repeat(9000)}}));
+    store.put(CARTS, definition(&["v1"], &["v1"]));
+    store.delete_shop();
+    store.delete(CARTS);
+    store.run("undo -n shop --yes --max-request-bytes 5000").failure(1, "At least 1 object returned. Run the same command again");
+    store.undo("-n shop", "namespaces/shop secrets/shop/large configmaps/shop/a");
+    assert!(store.listed().is_empty());
+}

@@ -1,0 +1,174 @@
+//! What `undo` leaves out or changes, so that it does not harm the cluster.
+
+use std::os::unix::process::CommandExt;
+
+use aes::cipher::array::Array;
+use aes::cipher::{BlockModeEncrypt, KeyIvInit};
+use base64::prelude::*;
+
+use super::*;
+
+/// Encrypts with the aescbc key `name`, whose bytes all equal `secret`.
+fn encrypted(path: &str, object: Value, name: &str, secret: u8) -> Vec<u8> {
+    let mut bytes = completed(path, object).to_string().into_bytes();
+    let padding = 16 - bytes.len() % 16;
+    bytes.resize(bytes.len() + padding, padding as u8);
+    let mut encryptor = cbc::Encryptor::<aes::Aes256>::new_from_slices(&[secret; 32], &[7; 16]).unwrap();
+    encryptor.encrypt_blocks(Array::slice_as_chunks_mut(&mut bytes).0);
+    [format!("k8s:enc:aescbc:v1:{name}:").as_bytes(), &[7; 16], &bytes].concat()
+}
+
+#[test]
+fn secret_returns_only_if_the_api_server_can_decrypt_it() {
+    let store = Store::start();
+    for (path, name, secret) in [("good", "new", 1), ("replaced", "new", 2), ("rotating", "old", 1), ("retired", "older", 1)] {
+        let path = format!("secrets/shop/{path}");
+        store.put_bytes(&path, encrypted(&path, json!({}), name, secret));
+    }
+    store.put("secrets/shop/plain", json!({}));
+    store.delete_shop();
+    assert_says(&store.undo("-n shop --dry-run", ""), &["left out secrets/shop/good, secrets/shop/replaced, because"]);
+    store.put_bytes("secrets/other/a", "k8s:enc:aescbc:v1:new:0123");
+    assert_says(&store.undo("-n shop --dry-run", ""), &["not checked: secrets/shop/good", "left out secrets/shop/plain"]);
+
+    let keys = ["new", "old"].map(|name| json!({"name": name, "secret": BASE64_STANDARD.encode([1; 32])}));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(
+        &file,
+        json!({"resources": [{"resources": ["secrets"], "providers": [{"aescbc": {"keys": keys}}]}]}).to_string(),
+    )
+    .unwrap();
+    let mut command = Command::new("sh");
+    command.arg0("kube-apiserver").args(["-c", "echo ready; read line", &format!("--etcd-servers={}", store.server.url())]);
+    command.arg("--encryption-provider-config").arg(file.path());
+    let mut api_server = Running::start(command, "");
+    assert!(api_server.wait_for(DEADLINE, |text| text.contains("ready")));
+    assert_says(&store.undo("-n shop", "namespaces/shop secrets/shop/good"), &["the key aescbc:v1:older has been retired"]);
+}
+
+#[test]
+fn retired_versions_and_missing_owners_are_left_out() {
+    let store = Store::start();
+    store.put(CARTS, definition(&["v2", "v3"], &["v3"]));
+    for version in ["v1", "v2", "v3"] {
+        store.put(&format!("example.com/carts/shop/{version}"), cart(version));
+    }
+    store.put("example.com/coupons/shop/a", json!({}));
+    store.put("secrets/shop/a", owned_by("example.com/carts/shop/v1"));
+    store.put("secrets/shop/b", owned_by("deployments/shop/web"));
+    store.put("deployments/shop/web", json!({}));
+    store.put("configmaps/shop/cycle", owned_by("configmaps/shop/cycle"));
+    store.put("resourceclaimtemplates/shop/a", json!({"apiVersion": "resource.k8s.io/v1alpha3"}));
+    store.put_bytes("configmaps/shop/\x1b[2J", b"k8s\0\xff");
+    store.put("pods/shop/helper", json!({"spec": {"restartPolicy": "Never"}}));
+    store.delete_shop();
+    for path in ["namespaces/shop", "deployments/shop/web"] {
+        store.put(path, json!({"metadata": {"uid": "new"}}));
+    }
+    let text = store.undo("-n shop", "example.com/carts/shop/v3");
+    assert_says(&text, &["no longer stores version v2", "Kind web, is gone", "now: deployments/shop/web, namespaces/shop."]);
+    assert!(!text.contains('\x1b'));
+}
+
+#[test]
+fn addresses_are_allocated_unless_they_are_taken() {
+    let store = Store::start();
+    let service =
+        |host: u8, port: u16| json!({"spec": {"clusterIPs": [format!("10.43.0.{host}")], "ports": [{"nodePort": 30000 + port}]}});
+    store.put("ranges/servicenodeports", json!({"range": "30000-32767", "data": "BA=="}));
+    for (number, name) in (1..).zip(["free", "port", "address", "allocated"]) {
+        store.put(&format!("services/specs/shop/{name}"), service(number, number.into()));
+    }
+    let webhook = |name| json!({"webhooks": [{"clientConfig": {"service": {"namespace": "shop", "name": name}}}]});
+    store.put("validatingwebhookconfigurations/free", webhook("free"));
+    store.put("validatingwebhookconfigurations/port", webhook("port"));
+    store.delete_shop();
+    store.delete("validatingwebhookconfigurations/free validatingwebhookconfigurations/port");
+    store.put("services/specs/other/a", service(3, 2));
+    store.put("ipaddresses/10.43.0.4", json!({"spec": {"parentRef": {"namespace": "other", "name": "b"}}}));
+    let text = store
+        .undo("-n shop", "ranges/servicenodeports namespaces/shop services/specs/shop/free validatingwebhookconfigurations/free");
+    assert_says(&text, &["node port 30002 belongs to services/other/a", "address 10.43.0.3 belongs"]);
+    assert_eq!(store.get("ranges/servicenodeports")["data"], "Bg==");
+}
+
+#[test]
+fn claim_keeps_only_a_volume_that_has_its_files() {
+    let store = Store::start();
+    let volume = |policy, uid: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"uid": uid}}});
+    let policies =
+        [("doomed-db-0", "Delete"), ("kept", "Retain"), ("lost", "Delete"), ("reused", "Retain"), ("tidied", "Retain")];
+    for (name, policy) in policies {
+        let path = format!("persistentvolumeclaims/shop/{name}");
+        store.put(&format!("persistentvolumes/{name}"), volume(policy, &path));
+        store.put(&path, json!({"spec": {"volumeName": name}, "status": {"phase": "Bound"}}));
+    }
+    store.put("statefulsets/shop/db", json!({"spec": {"volumeClaimTemplates": [{"metadata": {"name": "doomed"}}]}}));
+    store.delete_shop();
+    store.pause();
+    store.delete("persistentvolumes/lost persistentvolumes/tidied");
+    store.put("persistentvolumes/reused", volume("Retain", "other"));
+    let claims = ["kept", "lost", "tidied"].map(|name| format!("persistentvolumeclaims/shop/{name}"));
+    let text = store.undo("-n shop", &format!("namespaces/shop persistentvolumes/tidied {}", claims.join(" ")));
+    assert_says(&text, &["empty ones: persistentvolumeclaims/shop/lost.", "kubectl patch pv doomed", "another claim"]);
+    assert_eq!(claims.map(|path| store.get(&path)["spec"]["volumeName"].take()), [json!("kept"), Value::Null, json!("tidied")]);
+    store.put("persistentvolumes/doomed-db-0", volume("Retain", "persistentvolumeclaims/shop/doomed-db-0"));
+    store.undo("-n shop", "persistentvolumeclaims/shop/doomed-db-0 statefulsets/shop/db");
+}
+
+#[test]
+fn terminating_namespace_is_awaited_unless_it_is_stuck() {
+    let store = Store::start();
+    store.put("configmaps/shop/a", json!({}));
+    store.put("persistentvolumes/a", json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}));
+    store.put("persistentvolumeclaims/shop/a", json!({"spec": {"volumeName": "a"}}));
+    store.terminate("namespaces/shop");
+    store.delete("configmaps/shop/a");
+    assert_says(&store.undo("-n shop", ""), &["namespace shop is still being deleted", "kubectl patch pv a "]);
+    assert_says(&store.undo("cm shop/a", ""), &["namespaces/shop is still being deleted"]);
+
+    store.seconds.set(jiff::Timestamp::now().as_second());
+    store.terminate("namespaces/shop");
+    let mut undo = Etcdctl::new(Version::Own, &store.server).spawn(&["undo", "-nshop", "--yes"], "");
+    assert!(undo.wait_for(DEADLINE, |text| text.contains("Waiting")));
+    store.delete("namespaces/shop");
+    assert_says(&undo.finish().success(), &["Brought back 2 objects"]);
+}
+
+#[test]
+fn changes_and_a_compaction_during_the_question_are_respected() {
+    let store = Store::start();
+    store.put("secrets/shop/a", json!({}));
+    store.put("secrets/shop/b", json!({}));
+    store.delete("secrets/shop/a secrets/shop/b");
+    let mut undo = store.ask();
+    store.put("secrets/shop/a", json!({"metadata": {"uid": "new"}}));
+    let revision = store.pause();
+    store.server.client().call(&compact(revision));
+    undo.write("y\n");
+    assert_says(&undo.finish().success(), &["secrets/shop/a and 1 more, 2 objects", "not written: secrets/shop/a."]);
+    assert_eq!(store.paths_since(revision), ["secrets/shop/b"]);
+}
+
+#[test]
+fn concurrent_undos_write_each_object_once() {
+    let store = Store::start();
+    let client = store.server.client();
+    for batch in 0..5 {
+        client.call(&then(Vec::from_iter((0..100).map(|n| put(format!("/registry/configmaps/shop/{batch}-{n}"), "{}").op()))));
+    }
+    let revision = client.call(&delete_range("/registry/configmaps/", "/registry/configmaps0")).revision();
+    let mut undos = [store.ask(), store.ask()];
+    undos.iter_mut().for_each(|undo| undo.write("y\n"));
+    let codes = undos.map(|undo| undo.finish().code);
+    assert!(codes.contains(&Some(0)));
+    assert_eq!((store.paths_since(revision).len(), client.call(&key("a")).revision()), (500, revision + 500));
+}
+
+#[test]
+fn undo_does_not_fill_the_quota() {
+    let store = Store::on(Server::builder().flag("--quota-backend-bytes=2500000").start());
+    store.put("configmaps/shop/a", json!({"data": {"a": "x".repeat(1_000_000)}}));
+    store.delete("configmaps/shop/a");
+    assert_says(&store.undo("-n shop", ""), &["exceed the store's quota. Nothing was changed"]);
+}
