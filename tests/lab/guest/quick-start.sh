@@ -87,7 +87,7 @@ check_objects
 kubectl create configmap mistake --from-literal=name=mistake
 eventually sudo bramble registry get configmap default/mistake --backup /mnt/usb
 kubectl delete configmap mistake
-sudo bramble registry get configmap default/mistake --deleted --export | kubectl apply -f -
+sudo bramble undo configmap mistake --yes
 kubectl get configmap mistake
 eventually sudo bramble status --check
 

@@ -165,7 +165,7 @@ scenario_checklist() {
     checklist_step 1 real
     check_uses external
     checklist_step 2 server/token
-    checklist_step 3 'configmap/trial created'
+    checklist_step 3 'Brought back 1 object'
     kubectl create configmap last-write
     cut_power pi1
     switch_on pi1
