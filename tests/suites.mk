@@ -55,7 +55,7 @@ test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board
 	$(BOARD_SUITE) bookworm-small
 
 test-kubeadm: static ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
-	tests/kubeadm/run.sh $(STATIC) init objects snapshot power-cut
+	tests/kubeadm/run.sh $(STATIC) init objects undo snapshot power-cut
 
 test-lab: TASKS = quick-start upgrade new-card grow
 test-lab: soak-lab ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root

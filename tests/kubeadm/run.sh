@@ -9,7 +9,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$(realpath "$here/../..")
 cache=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}/kubeadm")
-all_scenarios=(init objects snapshot power-cut restore join repair bad-card switch switch-three upgrade)
+all_scenarios=(init objects undo snapshot power-cut restore join repair bad-card switch switch-three upgrade)
 # shellcheck source=tests/kubeadm/cgroups.sh
 . "$here/cgroups.sh"
 # shellcheck source=tests/kubeadm/images.sh

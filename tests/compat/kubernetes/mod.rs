@@ -7,6 +7,7 @@
 
 mod bad_card;
 mod checks;
+mod export;
 mod idle;
 mod members;
 mod new_pod;

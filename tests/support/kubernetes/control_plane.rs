@@ -87,7 +87,8 @@ impl ControlPlane {
         ControlPlane { kubectl, components: Vec::new(), files, _dir: dir }
     }
 
-    fn start_apiserver(&mut self, store: &Store<'_>, flags: &[&str]) {
+    /// Starts the apiserver with additional flags, and waits until it is ready.
+    pub fn start_apiserver(&mut self, store: &Store<'_>, flags: &[&str]) {
         let (name, mut command) = self.files.apiserver(store);
         command.args(flags);
         self.run((name, command));

@@ -1,4 +1,4 @@
-//! Brings a deleted namespace back with the steps of `docs/recovery.md`.
+//! Brings a deleted namespace back with `registry export` and kubectl.
 
 use serde_json::{Value, json};
 

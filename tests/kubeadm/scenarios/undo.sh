@@ -1,0 +1,49 @@
+# shellcheck shell=bash
+# docs/recovery.md: after an undo, Pods run again and find the file on their retained volume.
+
+reads_file() {
+    [ "$(kubectl -n shop exec "$1" -- /busybox cat /data/file)" = written-before ]
+}
+
+use_default_cluster
+kubectl create namespace shop
+await "the namespace has its service account" kubectl -n shop get serviceaccount default
+pod='{containers: [{name: web, image: "localhost/web:1", volumeMounts: [{name: data, mountPath: /data}]}],
+      volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]}'
+kubectl -n shop create -f - <<END
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: shop}
+spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], persistentVolumeReclaimPolicy: Delete,
+       hostPath: {path: /var/lib/shop, type: DirectoryOrCreate}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec: {selector: {matchLabels: {app: web}}, template: {metadata: {labels: {app: web}}, spec: $pod}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: single}
+spec: $pod
+END
+await "the Pod writes a file" kubectl -n shop exec single -- /busybox sh -c 'echo written-before >/data/file'
+follow pi1 recovery persistentVolumeReclaimPolicy
+
+kubectl delete namespace shop --wait=false
+expect "undo lists the namespace" "$(bramble undo </dev/null)" '^a\) .*, namespace shop, '
+expect "the claim keeps its volume" "$(bramble undo -n shop --yes)" 'volumes back: persistentvolumeclaims/shop/data'
+await "the Deployment's new Pod reads the file" reads_file deployment/web
+await "the single Pod reads the file" reads_file single
+ok "the Pods run again, and read their retained volume"
+
+before=$(revision)
+kubectl -n shop patch deployment web -p '{"spec":{"template":{"spec":{"nodeSelector":{"disk":"typo"}}}}}'
+follow pi1 recovery 'kubectl replace' "s/--at [^ ]*/--at $before/"
+refute "the edit is reverted" "$(kubectl -n shop get deployment web -o yaml)" typo
+kubectl delete namespace/shop pv/shop
