@@ -14,7 +14,7 @@ endif
 		$(CARGO) bench --locked --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
 
 MAIN_PARTS := kubernetes card restart one-member wear k3s-switch
-MORE_PARTS := cold-start cluster failover bad-board bad-card repair backup backup-log growth
+MORE_PARTS := cold-start cluster failover bad-board bad-card repair backup backup-log undo growth
 PARTS ?= $(MAIN_PARTS)
 performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="kubernetes card restart one-member wear k3s-switch", or all
 	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"

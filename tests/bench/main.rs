@@ -43,6 +43,7 @@ mod store;
 mod support;
 mod table;
 mod throughput;
+mod undo;
 mod wear;
 
 use std::process::ExitCode;
@@ -82,6 +83,7 @@ const BENCHMARKS: &[Benchmark] = &[
     ("background", background::run, "Put latency during checkpoints, compaction and other heavy work (LOADS)"),
     ("backup", backup::run, "Snapshot save and restore of 50 and 500 MB"),
     ("backup-log", backup_log::run, "Cost of the backup log, and the time of its replay; needs root"),
+    ("undo", undo::run, "Undo of a namespace with 20,000 objects and 100 MB"),
     ("repair", repair::run, "Repair of a member with 100 MB from its peers; put latency during a scrub"),
     ("migrate", migrate::run, "Migration of 50 and 500 MB from etcd's directory and from SQLite; needs kine (MEGABYTES)"),
     ("footprint", footprint::run, "Idle memory, size on disk and startup time"),

@@ -59,6 +59,16 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         ],
     ),
     (
+        "undo",
+        OURS,
+        &[
+            ("From the server's key history, s", &["key history"]),
+            ("Peak RSS of the command, MB", &["key history", "RSS"]),
+            ("From the backups and their log, s", &["from the backups"]),
+            ("Peak RSS, MB", &["from the backups", "RSS"]),
+        ],
+    ),
+    (
         "repair",
         OURS,
         &[
