@@ -90,10 +90,8 @@ fn system_scrub_that_cannot_run_is_reported() {
 }
 
 #[test]
-fn power_cut_is_a_warning_and_then_history() {
-    for (flag, severity, part) in
-        [("--log-level=info", "warning", "skipped 1000000 revisions"), ("--wal-page-size=16384", "note", "has recovered")]
-    {
+fn power_cut_is_a_note_and_then_history() {
+    for flag in ["--log-level=info", "--wal-page-size=16384"] {
         let mut server = Server::builder().flag(flag).start();
         sync(&server, 1);
         server.kill();
@@ -102,7 +100,7 @@ fn power_cut_is_a_warning_and_then_history() {
         server.kill();
         change_boot_id(server.data_dir());
         server.restart();
-        expect(&server, "power-cut", severity, part);
+        expect(&server, "power-cut", "note", "has recovered");
         let log = server.data_dir().join("member/repair.json");
         until("the power cut to be saved", || fs::read_to_string(&log).unwrap().contains("last_power_cut").then_some(()));
         server.kill();

@@ -71,12 +71,9 @@ pub fn volatile_store(health: &Health) -> Vec<Finding> {
     vec![Finding::new(id, Warning, message).run(client_command(health, "snapshot save bramble.db"))]
 }
 
+/// Skipped revisions are only a precaution. Damaged files, and backups that are ahead of the store, have findings of their own.
 pub fn power_cut(health: &Health) -> Vec<Finding> {
-    let Some((power_cut, age)) = health.power_cut.filter(|(_, age)| *age < RECENT_POWER_CUT) else { return Vec::new() };
-    let start = format!("This member started {} ago after a power cut or system crash", span(age));
-    let (severity, message) = match power_cut.skipped_revisions {
-        0 => (Note, format!("{start}, and has recovered.")),
-        count => (Warning, format!("{start}, and skipped {count} revisions in case writes were lost: check your last changes.")),
-    };
-    vec![Finding::new("power-cut", severity, message)]
+    let Some((_, age)) = health.power_cut.filter(|(_, age)| *age < RECENT_POWER_CUT) else { return Vec::new() };
+    let message = format!("This member started {} ago after a power cut or system crash, and has recovered.", span(age));
+    vec![Finding::new("power-cut", Note, message)]
 }

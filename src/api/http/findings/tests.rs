@@ -75,7 +75,7 @@ fn power_cut_and_repair_become_history() {
     let mut health = cluster(&["a"], &[]);
     let power_cut = PowerCut { time: 0, skipped_revisions: 1_000_000 };
     health.power_cut = Some((power_cut, Duration::from_secs(3599)));
-    assert_eq!(Verdict::of(&check(&health)), Verdict::Degraded);
+    assert_eq!(find(&health, "power-cut").unwrap().severity, Severity::Note);
     health.power_cut = Some((power_cut, Duration::from_secs(3600)));
     assert!(find(&health, "power-cut").is_none());
 
