@@ -40,7 +40,7 @@ use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 use crate::pb::etcdserverpb::{AlarmMember, RangeRequest};
 use crate::rpc::service::{Body, Endpoints, Exchange, Payload, Peer};
-use crate::server::Handle;
+use crate::server::{Handle, Setup};
 use access::Access;
 use gateway::{Gateway, HeaderMetadata};
 use status_page::{MayRead, MemberStatus};
@@ -146,6 +146,8 @@ pub struct HttpEndpoints {
     serves_grpc: bool,
     /// Whether `bramble cluster install` has set up the listener, whose clients then all have certificates.
     is_on_board: bool,
+    /// Whether the member runs as the packaged service.
+    is_service: bool,
 }
 
 impl HttpEndpoints {
@@ -178,6 +180,7 @@ impl HttpEndpoints {
             serves_grpc: access.is_some() && config.listen_client_http_urls.is_empty(),
             access,
             gateway: None,
+            is_service: Setup::of(config).is_service,
             is_on_board: config
                 .client_tls
                 .trusted_ca_file
@@ -219,6 +222,10 @@ impl HttpEndpoints {
         let is_get = request.method() == Method::GET;
         match path(request).as_ref() {
             "/metrics" => metrics::serve(self, request.headers()).await,
+            // etcd has nothing here, so the bare binary redirects only a browser.
+            "/" if is_get && (self.is_service || status_page::wants_html(request.headers())) => {
+                redirect::to_path(request, "/status".to_owned()).unwrap_or_else(not_found)
+            }
             "/status" if is_get => status_page::serve(self, peer, request.headers()).await,
             "/status" => method_not_allowed(),
             "/health" if is_get => self.health(&query).await,

@@ -99,6 +99,7 @@ fn endpoints(fake: Fake, access: Option<Access>) -> Arc<HttpEndpoints> {
         gateway: None,
         serves_grpc: false,
         is_on_board: false,
+        is_service: false,
     })
 }
 

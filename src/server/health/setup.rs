@@ -25,6 +25,8 @@ pub(crate) struct Setup {
     pub volatile: Option<VolatileStore>,
     /// The peers' revocation list, or else the clients'.
     pub revocation_list: Option<PathBuf>,
+    /// Where a browser on this machine finds the status page without a certificate.
+    pub page_url: Option<String>,
     pub has_backups: bool,
     /// The directory of the scheduled backups, if they go to one.
     pub backup_dir: Option<PathBuf>,
@@ -35,6 +37,16 @@ pub(crate) struct Setup {
 pub(crate) struct VolatileStore {
     pub dir: PathBuf,
     pub kind: Volatility,
+}
+
+fn page_url(config: &Config) -> Option<String> {
+    let clients =
+        if config.listen_client_http_urls.is_empty() { &config.listen_client_urls } else { &config.listen_client_http_urls };
+    let address = config.listen_metrics_urls.iter().chain(clients).find_map(|listener| listener.url.strip_prefix("http://"))?;
+    Some(match address.rsplit_once(':')? {
+        ("" | "0.0.0.0" | "[::]", port) => format!("http://127.0.0.1:{port}/status"),
+        _ => format!("http://{address}/status"),
+    })
 }
 
 impl Setup {
@@ -58,6 +70,7 @@ impl Setup {
             has_loopback_tls: has_certificate_in(LOOPBACK_TLS_DIR),
             is_kubeadm: has_certificate_in(KUBEADM_CERTIFICATES),
             volatile: None,
+            page_url: page_url(config),
             revocation_list: config.peer_tls.crl_file.as_ref().or(config.client_tls.crl_file.as_ref()).cloned(),
             has_backups: config.backups.is_some(),
             backup_dir: config.backups.as_ref().filter(|backups| backups.bucket.is_none()).map(|backups| backups.dir.clone()),

@@ -253,18 +253,28 @@ async fn read_permissions(endpoints: &HttpEndpoints, peer: &Peer, headers: &Head
     }
 }
 
+/// Whether a request seems to be a browser's.
+pub fn wants_html(headers: &HeaderMap) -> bool {
+    accepts(headers, "text/html")
+}
+
+fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
+    headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).is_some_and(|wanted| wanted.contains(media_type))
+}
+
 /// Serves the status in the format that `Accept` asks for.
 pub async fn serve(endpoints: &HttpEndpoints, peer: &Peer, headers: &HeaderMap) -> Response<Body> {
-    let wanted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
+    let is_html = wants_html(headers);
+    let is_json = accepts(headers, "application/json");
     let server = endpoints.server.clone();
     let may_read = read_permissions(endpoints, peer, headers).await;
     // Collecting queries the file system and the kernel.
     let (content_type, body) = smol::unblock(move || {
         let mut status = server.member_status();
         status.hide_unreadable(&may_read);
-        if wanted.contains("text/html") {
+        if is_html {
             ("text/html; charset=utf-8", html::write(&status))
-        } else if wanted.contains("application/json") {
+        } else if is_json {
             ("application/json", json::write(&status))
         } else {
             (PLAIN_TEXT, text::write(&status))

@@ -23,6 +23,9 @@ pub fn write(status: &MemberStatus) -> String {
             line("", format!("run: {command}"));
         }
     }
+    if let Some(url) = &status.health.setup.page_url {
+        line("page", url.clone());
+    }
     for (at, member) in status.health.members.iter().enumerate() {
         let identity = format!("{} ({:x}) {}", member.name, member.id, member.client_urls.join(","));
         let summary = format!("{:<9}{identity}, {}", status.role(member), status.contact_summary(member));
