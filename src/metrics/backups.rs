@@ -70,6 +70,8 @@ pub struct BackupStatus {
     pub(crate) is_store_empty: bool,
     /// `None` if the log is off.
     pub(crate) log: Option<LogStatus>,
+    /// The revision that a restore would reach.
+    pub(crate) saved_revision: i64,
     /// The revisions that are neither in a backup nor in its log.
     pub(crate) unsaved_revisions: u64,
     /// Time since the backups last had every revision. Zero if they do now.
@@ -186,8 +188,8 @@ impl BackupMetrics {
         let tracked = guard.as_ref()?;
         let mut status = tracked.status.clone();
         status.age += tracked.at.elapsed();
-        let saved = tracked.log_revision.or(status.revision).unwrap_or(1);
-        status.unsaved_revisions = (tracked.store_revision)().saturating_sub(saved).max(0).unsigned_abs();
+        status.saved_revision = tracked.log_revision.or(status.revision).unwrap_or(1);
+        status.unsaved_revisions = (tracked.store_revision)().saturating_sub(status.saved_revision).max(0).unsigned_abs();
         if status.unsaved_revisions > 0 {
             status.unsaved_for = tracked.log_current_at.map_or(status.age, |at| at.elapsed());
         }

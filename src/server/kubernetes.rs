@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 
 use crate::error::Fault;
 use crate::host::crc32c::crc32c;
-use crate::mvcc::{RowFields, Store};
+use crate::mvcc::{RowFields, Store, StoreSnapshot};
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
@@ -22,6 +22,7 @@ pub(super) const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 const MAX_REVISION_DIGITS: usize = 19;
 /// The largest Lease whose renewal counts as [`Cleanup`]. Those of Kubernetes's own components take under 1 kB.
 const MAX_LEASE_BYTES: usize = 4 << 10;
+const API_SERVERS: &[u8] = b"/registry/masterleases/";
 const NODES: &[u8] = b"/registry/minions/";
 const SYSTEM_NAMESPACE: &[u8] = b"/registry/namespaces/kube-system";
 /// The directory in which k3s keeps its CAs, encrypted with its token.
@@ -30,14 +31,37 @@ pub(crate) const BOOTSTRAP: &str = "/bootstrap/";
 const BOOTSTRAP_DIGITS: usize = 12;
 /// Most objects of one kind that are read from a store.
 const MAX_OBJECTS: i64 = 500;
+/// A piece of this size is worth the writes that its file costs.
+const MAX_DEFERRED_BYTES: usize = 1 << 20;
 
 /// The lowest revision that kube-apiserver 1.31 to 1.36 cannot parse on a 32-bit system, because it uses Go's `int`.
 pub(crate) const REVISION_LIMIT_32_BIT: i64 = 1 << 31;
 
 /// Whether an idle Kubernetes keeps writing `key`, and loses nothing with its last writes.
-pub(crate) fn is_ephemeral(key: &[u8]) -> bool {
-    let prefixes = [LEASES, b"/registry/masterleases/", b"/registry/peerserverleases/", b"/registry/events/"];
+fn is_ephemeral(key: &[u8]) -> bool {
+    let prefixes = [LEASES, API_SERVERS, b"/registry/peerserverleases/", b"/registry/events/"];
     key == COMPACTION_KEY || prefixes.iter().any(|prefix| key.starts_with(prefix))
+}
+
+/// Whether the changes after `revision` are few, and are all Kubernetes's Leases and Events.
+pub(crate) fn has_only_ephemeral_rows(keyspace: &mut StoreSnapshot, revision: i64) -> Result<bool, Fault> {
+    // A compaction may have removed a deletion.
+    let mut can_wait = keyspace.compacted() <= revision;
+    let mut bytes = 0;
+    let mut has_more = true;
+    keyspace.seek(revision + 1);
+    while can_wait && has_more {
+        has_more = keyspace.page(MAX_DEFERRED_BYTES / 8, |_, row| {
+            bytes += row.len();
+            can_wait &= bytes <= MAX_DEFERRED_BYTES && RowFields::parse(row).is_some_and(|row| is_ephemeral(row.key));
+        })?;
+    }
+    Ok(can_wait)
+}
+
+/// Whether an API server has renewed its lease in the last 15 seconds.
+pub(super) fn has_api_server(store: &Store) -> Result<bool, Fault> {
+    Ok(max_under(store, API_SERVERS, |_| Some(()))?.is_some())
 }
 
 /// `runtime.Unknown`, which wraps each object.

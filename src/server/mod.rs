@@ -76,7 +76,7 @@ pub(crate) use health::{
     BackupPlace, Contact, Figures, HIGH_REVISION, InstalledRoster, K3sReport, Setup, SyncCounts, UNFINISHED_COMMANDS,
     VolatileStore,
 };
-pub(crate) use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, is_ephemeral, lease_renewal};
+pub(crate) use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, has_only_ephemeral_rows, lease_renewal};
 pub use peer::NoResponse;
 pub(crate) use relay_protocol::{RELAY_QUESTION, RelayOffer, RelayPeers};
 #[cfg(test)]

@@ -12,11 +12,8 @@ use crate::backup::schema::Lease;
 use crate::backup::stream::{Chunk, Producer};
 use crate::backup::throttle::Pace;
 use crate::error::Fault;
-use crate::mvcc::{RowFields, StoreSnapshot};
-use crate::server::{StateView, Tables, is_ephemeral};
-
-/// A piece of this size is worth the writes that its file costs.
-const MAX_DEFERRED_BYTES: usize = 1 << 20;
+use crate::mvcc::StoreSnapshot;
+use crate::server::{StateView, Tables};
 
 /// A state without its rows. Unlike a view, it can be kept for any time.
 pub struct Summary {
@@ -79,22 +76,6 @@ impl Summary {
     fn lease(&self, id: i64) -> Option<&Lease> {
         self.tables.leases.get(self.tables.leases.binary_search_by_key(&id, |lease| lease.id).ok()?)
     }
-}
-
-/// Whether the changes after `revision` are few, and are all Kubernetes's Leases and Events.
-pub fn has_only_ephemeral_rows(keyspace: &mut StoreSnapshot, revision: i64) -> Result<bool, Fault> {
-    // A compaction may have removed a deletion.
-    let mut can_wait = keyspace.compacted() <= revision;
-    let mut bytes = 0;
-    let mut has_more = true;
-    keyspace.seek(revision + 1);
-    while can_wait && has_more {
-        has_more = keyspace.page(BATCH_BYTES, |_, row| {
-            bytes += row.len();
-            can_wait &= bytes <= MAX_DEFERRED_BYTES && RowFields::parse(row).is_some_and(|row| is_ephemeral(row.key));
-        })?;
-    }
-    Ok(can_wait)
 }
 
 /// Sends the piece that `header` describes, with the rows of `keyspace`. The last chunk is its checksum.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 
-use super::capture::{Summary, has_only_ephemeral_rows, write_piece};
+use super::capture::{Summary, write_piece};
 use super::chain::{Chain, Piece, Stop, log_name, log_of, plain_name, remove_partial_pieces, seems_whole};
 use super::format::Header;
 use super::link::{Base, Link};
@@ -21,7 +21,7 @@ use crate::backup::watchdog::Watchdog;
 use crate::error::Fault;
 use crate::host;
 use crate::metrics::BACKUPS;
-use crate::server::Handle;
+use crate::server::{Handle, has_only_ephemeral_rows};
 
 /// A log of this many pieces is long. Twelve hours at 10 s are 4,320.
 const LONG_PIECES: u32 = 5000;

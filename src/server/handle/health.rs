@@ -16,7 +16,7 @@ use crate::server::health::{
     Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, K3sReport, Protection, Setup, SyncCounts,
     kept_files, unfinished_commands,
 };
-use crate::server::kubernetes::{has_revision_limit, stored_bootstrap};
+use crate::server::kubernetes::{has_api_server, has_only_ephemeral_rows, has_revision_limit, stored_bootstrap};
 use crate::server::message::Input;
 use crate::server::repair_log::{History, PowerCut};
 use crate::server::state::membership::Member;
@@ -176,6 +176,8 @@ impl Handle {
         let roster = self.shared.health.setup.is_managed.then(InstalledRoster::read).flatten();
         // Behind NAT, the others reach this member at an address that its board does not have.
         let is_reached = self.shared.health.members.is_reached(self.shared.host.clock.now());
+        let is_work_saved =
+            BACKUPS.status().map_or(Ok(false), |backups| has_only_ephemeral_rows(&mut store.snapshot(), backups.saved_revision));
         let mut figures = Figures {
             store: self.store_stats(),
             db_bytes: status.db_bytes,
@@ -189,6 +191,9 @@ impl Handle {
             filling: self.filling(),
             kept_files: Vec::new(),
             written: self.written(),
+            // A Raft snapshot can interrupt that read, which is no fault of the disk.
+            is_work_saved: is_work_saved.unwrap_or(false),
+            has_api_server: has_api_server(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
             bootstrap_key: stored_bootstrap(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?.map(|data| data.key),
             k3s: self.shared.health.setup.is_service.then(K3sReport::read).flatten(),
             unfinished: if self.shared.health.setup.is_service { unfinished_commands() } else { Vec::new() },

@@ -89,6 +89,10 @@ pub(crate) struct Figures {
     /// Measured only while the disk is low.
     pub kept_files: Vec<KeptFiles>,
     pub written: WriteStats,
+    /// The backups lack nothing but Kubernetes's Leases and Events.
+    pub is_work_saved: bool,
+    /// A Kubernetes API server uses the store at present.
+    pub has_api_server: bool,
     /// Whether Kubernetes's control plane fails from revision 2^31 on. `None` if that is unknown, or still far away.
     pub has_revision_limit: Option<bool>,
     /// The key of k3s's bootstrap data, if the store has one.

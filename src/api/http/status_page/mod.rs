@@ -183,13 +183,17 @@ impl MemberStatus {
         ))
     }
 
+    /// The span whose changes the backups lack. Kubernetes renews its Leases anyway, so they and its Events do not count.
+    fn unsaved_work(&self) -> Option<Duration> {
+        let backups = self.health.backups.as_ref()?;
+        let time = backups.log.as_ref().filter(|log| log.is_deferring).map_or(backups.unsaved_for, |log| log.lag);
+        (backups.unsaved_revisions > 0 && !self.health.figures.is_work_saved).then(|| time.max(Duration::from_secs(1)))
+    }
+
     /// One line about the changes that the backups lack, if there are any or the log is on.
     fn unsaved_summary(&self) -> Option<(&'static str, String)> {
         let backups = self.health.backups.as_ref().filter(|backups| backups.log.is_some() || backups.unsaved_revisions > 0)?;
-        let loss = match backups.unsaved_revisions {
-            0 => "nothing".to_owned(),
-            count => format!("{count} revision{} of the last {}", if count == 1 { "" } else { "s" }, span(backups.unsaved_for)),
-        };
+        let loss = self.unsaved_work().map_or("nothing".to_owned(), |time| format!("the changes of the last {}", span(time)));
         let log = backups.log.as_ref().map_or("off".to_owned(), |log| format!("sent every {}", span(log.interval)));
         Some(("unsaved", format!("a restore would lose {loss}; the backup log is {log}")))
     }

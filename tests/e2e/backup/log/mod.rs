@@ -202,7 +202,7 @@ fn absent_destination_is_reported_and_a_gap_starts_a_new_chain() {
         let revision = server.client().call(&put("y", "1")).revision();
         wait_for_metric(&server, "log_failing 1");
         let status = http::get(&server, "/status").body;
-        assert!(status.contains("would lose 2 revisions") && status.contains("The backup log is"), "{status}");
+        assert!(status.contains("would lose the changes of the last") && status.contains("The backup log is"), "{status}");
         if is_compacted {
             server.client().call(&compact(revision));
         }
@@ -347,6 +347,7 @@ fn leases_and_events_share_pieces_and_are_not_lost() {
     let times = Vec::from_iter(pieces(dir.path()).iter().map(time));
     assert!(times[1] - times[0] > 5, "a slow machine only widens this gap: {times:?}");
     server.client().call(&put("/registry/events/a/b", "1"));
+    assert!(http::get(&server, "/status").body.contains("would lose nothing"));
     let expected = dump(&server.client());
     server.terminate();
     assert_eq!(dump(&restore(text(dir.path()), &[]).0.client()), expected);
