@@ -321,7 +321,7 @@ fn open_earlier(
         let sequence = next.sequence.saturating_sub(1);
         let path = Name::Segment(sequence).path(dir);
         if sequence == next.sequence || listing.segments.binary_search(&sequence).is_err() {
-            return Err(missing(&path, next.base.index, kept));
+            return Err(missing(&path));
         }
         let segment = open_segment(disk, path, sequence, Some(next.identity), HeaderAt::Start)?;
         next = segment.header;
@@ -331,9 +331,9 @@ fn open_earlier(
     Ok(opened)
 }
 
-fn missing(path: &Path, base: Index, after: Index) -> Fault {
+fn missing(path: &Path) -> Fault {
     let path = path.display();
-    Fault::corrupt(format!("{path} is missing, and the checkpoint is at index {after}: the entries up to {base} are lost"))
+    Fault::corrupt(format!("{path} is missing, and the checkpoint lacks its writes"))
 }
 
 fn open_segment(

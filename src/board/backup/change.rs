@@ -101,10 +101,11 @@ impl Change {
         let Some(destination) = &self.destination else {
             return println_lossy!("Scheduled backups are off. To turn them on again: sudo bramble backup {DEFAULT_BACKUP_DIR}");
         };
-        println_escaped!("Scheduled backups now go to {destination}.");
+
         let config =
             Unit::query().and_then(|unit| unit.environment()).ok().and_then(|variables| server_config(&[], &variables).ok());
-        println_lossy!("{}", describe_log(destination, config.and_then(|config| config.backups?.log_interval)).join("\n"));
+        let log = describe_log(destination, config.and_then(|config| config.backups?.log_interval));
+        println_escaped!("Scheduled backups now go to {destination}. {log}");
         carried::report(&service.config.dirs());
         match self.recipients.is_empty() {
             false => println_lossy!("They are encrypted. Keep the secret key off this board: no restore works without it."),
@@ -114,16 +115,16 @@ impl Change {
     }
 }
 
-/// Says how often changes go to `destination`, and what that costs.
-pub fn describe_log(destination: &Destination, interval: Option<Duration>) -> Vec<String> {
-    let Some(interval) = interval else { return vec!["Changes between two backups are not sent.".into()] };
-    let count = requests_per_month(interval);
-    let cost = match destination {
-        Destination::Directory(_) => format!("{count} write requests per month"),
-        Destination::Bucket(_) => format!("{count} PUT requests per month, and as many DELETE requests"),
-    };
-    let setting = "ETCD_BACKUP_LOG_INTERVAL in /etc/default/bramble overrides that interval.";
-    vec![format!("Changes are sent every {interval:?}: at most {cost}."), setting.into()]
+/// Says how often changes go to `destination`, and what a bucket's provider may charge for.
+pub fn describe_log(destination: &Destination, interval: Option<Duration>) -> String {
+    match (interval, destination) {
+        (None, _) => "Changes between two backups are not sent.".into(),
+        (Some(interval), Destination::Directory(_)) => format!("Changes are sent every {interval:?}."),
+        (Some(interval), Destination::Bucket(_)) => format!(
+            "Changes are sent every {interval:?}: at most {} PUT requests per month, and as many DELETE requests.",
+            requests_per_month(interval)
+        ),
+    }
 }
 
 /// Warns if one failed disk or card would lose both the backups in `destination` and the store in `data_dir`.

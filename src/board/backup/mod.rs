@@ -118,7 +118,7 @@ impl BackupArgs {
         if operation.consent.dry_run
             && let Some(destination) = &change.destination
         {
-            plan.lines.extend(change::describe_log(destination, plan::log_interval(destination)));
+            plan.say(change::describe_log(destination, plan::log_interval(destination)));
         }
         plan.risks.clone_from(&activation.risks);
         if operation.agree(&plan)? { change.apply(service, &activation) } else { Ok(()) }

@@ -89,7 +89,6 @@ pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_
             lack_of_space = Some(fault);
             continue;
         }
-        let last = wal.last.index;
         let Some(backend) = unless_corrupt(repair.copy(commit, bytes))? else { continue };
         if unless_corrupt(repair.catches_up(&backend, stored, wal))? != Some(true) {
             continue;
@@ -98,10 +97,7 @@ pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_
         backend.scrub(&mut |_| true)?;
         backend.install()?;
         let origin = commit.map_or_else(|| "an empty store".to_owned(), Commit::origin);
-        return Ok(Some(format!(
-            "rebuilt {} from {origin}, at index {applied}; the WAL continues it up to index {last}",
-            db.display()
-        )));
+        return Ok(Some(format!("rebuilt {} from {origin} and the WAL", db.display())));
     }
     lack_of_space.map_or(Ok(None), Err)
 }

@@ -65,7 +65,7 @@ impl Startup<'_> {
         backend.install()?;
         self.repairs.record().replaced_at.push(self.host.clock.unix_time().as_secs());
         damaged.discard_if_space_is_short()?;
-        Ok(format!("rebuilt {} from the backup {} and the WAL, up to index {last_index}", self.dirs.db.display(), anchor.name))
+        Ok(format!("rebuilt {} from the backup {} and the WAL", self.dirs.db.display(), anchor.name))
     }
 
     /// Fills the empty store with the member's newest backup, and waits for as long as there is no such backup.

@@ -59,7 +59,7 @@ impl Scrub<'_> {
             self.sequence = next.sequence.saturating_sub(1);
             self.had_original = self.has_file(Name::Segment(self.sequence))?;
             if !self.exists(self.sequence)? {
-                return Err(missing(&Name::Segment(self.sequence).path(self.dir), next.base.index, kept));
+                return Err(missing(&Name::Segment(self.sequence).path(self.dir)));
             }
             let mut segment = self.open(self.sequence)?;
             self.follow_chain(&mut segment)?;

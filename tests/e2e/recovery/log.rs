@@ -21,7 +21,7 @@ fn send(board: &Board, script: &str) -> String {
 #[test]
 fn system_backup_turns_the_log_on_except_on_the_card() {
     let Some(board) = Board::boot() else { return };
-    board.prints("bramble put a 1; bramble backup /mnt/usb/own", &["every 10s", "requests per month"]);
+    board.prints("bramble put a 1; bramble backup /mnt/usb/own", &["Changes are sent every 10s.\n"]);
     send(&board, "bramble put b 1; systemctl restart bramble");
     board.prints("sed -i s/999/998/g /etc/passwd; bramble backup /mnt/usb/own", &["now go to /mnt/usb/own."]);
     assert_eq!(board.ok("stat -c %u /mnt/usb/own/board-000001*.log/. /mnt/usb/own/board-000001*.log/* | uniq"), "998\n");

@@ -110,7 +110,7 @@ fn unreachable(health: &Health, member: &MemberHealth) -> Finding {
         true => (AT_THE_FOLDERS, format!("bramble cluster replace {name} --ssh")),
         false => ("remove it", remove),
     };
-    let message = format!("{silence}{}: {check} first, and only if its board or card is dead, {verb}.", margin(health));
+    let message = format!("{silence}{}: {check}. Only if its board or card is dead, {verb}.", margin(health));
     Finding::new("member-down", Warning, message).run(command)
 }
 
@@ -129,7 +129,7 @@ fn failing_disk(health: &Health, member: &MemberHealth) -> Option<Finding> {
 fn lag(health: &Health, member: &MemberHealth) -> Option<Finding> {
     let entries = member.contact.lag_entries.filter(|_| member.contact.lag_time >= MAX_LAG && member.contact.is_working())?;
     let message = format!(
-        "Member {} is {} and {entries} log entries behind: unless it is catching up, check its network, and its card with the \
+        "Member {} is {} and {entries} writes behind: unless it is catching up, check its network, and its card with the \
          status on that board.",
         member.label(),
         span(member.contact.lag_time)

@@ -60,7 +60,9 @@ pub fn corrupt_alarms(health: &Health) -> Vec<Finding> {
 
 pub fn scrub(health: &Health) -> Vec<Finding> {
     let finding = |error| {
-        let message = format!("The last scrub could not run, so corruption may go unnoticed until one does: {error}.");
+        let message = format!(
+            "The last self-test of the stored data could not run, so corruption may go unnoticed until one does: {error}."
+        );
         Finding::new("scrub-failing", Warning, message).run(log_command(health))
     };
     health.scrub_error.iter().map(finding).collect()

@@ -89,7 +89,7 @@ impl MemberStatus {
     fn contact_summary(&self, member: &MemberHealth) -> String {
         let Contact { silence, has_answered, lag_entries, .. } = member.contact;
         if let Some(report) = member.contact.waiting {
-            return format!("waiting at index {} ({})", report.last_index, report.state.name());
+            return format!("waiting ({})", report.state.name());
         }
         let seen = match (member.contact.is_reachable(), has_answered) {
             _ if member.id == self.health.own => "this member".to_owned(),
@@ -98,7 +98,7 @@ impl MemberStatus {
             (false, true) => return format!("unreachable for {}", span(silence)),
             (false, false) => return "unreachable".to_owned(),
         };
-        lag_entries.filter(|entries| *entries > 0).map_or(seen.clone(), |entries| format!("{seen}, {entries} entries behind"))
+        lag_entries.filter(|entries| *entries > 0).map_or(seen.clone(), |entries| format!("{seen}, {entries} writes behind"))
     }
 
     /// How many voters work, and how many more may fail. `None` for a single member.
@@ -126,7 +126,7 @@ impl MemberStatus {
         [
             ("power cut", power_cut.unwrap_or_else(|| "none recorded".into())),
             ("integrity", corruption.unwrap_or_else(|| "no corruption found".into())),
-            ("scrub", history.last_scrub.map_or_else(|| "not run yet".into(), |time| format!("last passed {}", ago(time)))),
+            ("self-test", history.last_scrub.map_or_else(|| "not run yet".into(), |time| format!("last passed {}", ago(time)))),
         ]
     }
 

@@ -87,7 +87,7 @@ disk      4.2 MB database (2.1 MB in use, quota 2.1 GB), 8.4 MB WAL
 backups   last good 2 h ago at revision 1200311; every 12 h to /mnt/<usb>
 power cut last 12 days ago; 1 in all
 integrity no corruption found
-scrub     last passed 5 h ago
+self-test last passed 5 h ago
 flash     50 MB written in 2 h by Bramble itself; 219 GB per year at this rate
 device    110 MB written to mmcblk0p2 in 2 h by all programs and the file system; 482 GB per year at this rate
 advice    mount mmcblk0p2 with the lazytime option: ext4's journal writes up to 0.2 GB a day for the WAL's timestamps. With the package, run: sudo systemctl enable --now bramble-lazytime

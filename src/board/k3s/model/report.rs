@@ -61,11 +61,16 @@ impl Assessment {
             (false, false) => "TLS",
         };
         let is_relaxed = config.relaxed.is_some() && config.initial_cluster.len() <= 1;
+        let syncs = match (is_relaxed, self.service.tuning.low_wear) {
+            (false, _) => "every write",
+            (true, true) => "every write, except Kubernetes's leases and events",
+            (true, false) => "every write, except under the prefixes that you have chosen",
+        };
         let stops_elections = facts.stops_elections || facts.owner_stops_elections;
         lines.extend([
             ("store", config.data_dir.display().to_string()),
             ("access", access.into()),
-            ("syncs", if is_relaxed { "every write, except to the relaxed keys" } else { "every write" }.into()),
+            ("syncs", syncs.into()),
             ("elections", if stops_elections { "off, except k3s's own" } else { "on" }.into()),
             ("requests", format!("up to {}", crate::go::format_bytes(config.max_request_bytes as u64))),
         ]);
