@@ -23,6 +23,7 @@ use super::{
 use crate::config::ETCD_VERSION;
 use crate::config::lossless;
 use crate::config::value::Form;
+use crate::terminal::wrap_for;
 
 const SNAPSHOT: Command = group(
     "snapshot",
@@ -406,7 +407,7 @@ fn apply_env(line: &mut CommandLine, env: &[(String, String)]) -> Result<(), Exi
 fn exit_code(outcome: Result<(), Exit>) -> u8 {
     let Err(exit) = outcome else { return 0 };
     if !exit.text.is_empty() {
-        _ = io::stderr().write_all(&lossless::bytes(&format!("Error: {}\n", exit.text)));
+        _ = io::stderr().write_all(&lossless::bytes(&wrap_for(io::stderr(), &format!("Error: {}\n", exit.text), 2)));
     }
     exit.code
 }

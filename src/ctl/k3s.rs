@@ -16,7 +16,7 @@ use crate::board::k3s::several::{agent, coordinator};
 use crate::board::k3s::single::{Choice, Direction, SwitchArgs, Wishes};
 use crate::board::operation::Invocation;
 use crate::board::remote::ssh::Ssh;
-use crate::terminal::Consent;
+use crate::terminal::{Consent, LABEL_WIDTH, wrap_for};
 use crate::{escape, json};
 
 /// How long k3s may take to start, in seconds. A Pi with an SD card can need minutes.
@@ -231,7 +231,10 @@ fn print_status(format: Format) -> Result<(), Exit> {
         println_lossy!("{}", escape::json(&json::to_string(&assessment.report)));
     } else {
         for (label, text) in assessment.lines() {
-            println_escaped!("{label:<10}{text}");
+            println_lossy!(
+                "{}",
+                wrap_for(std::io::stdout(), &escape::text(&format!("{label:<LABEL_WIDTH$}{text}")), LABEL_WIDTH)
+            );
         }
     }
     assessment.report.problem().map_or(Ok(()), |_| Err(Exit::error("")))

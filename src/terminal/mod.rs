@@ -16,10 +16,10 @@ macro_rules! eprintln_lossy {
     }};
 }
 
-/// Prints one line of a report that may quote stored text.
+/// Prints one line of a report that may quote stored text. On a terminal, it wraps.
 macro_rules! println_escaped {
     ($($text:tt)*) => {
-        println_lossy!("{}", $crate::escape::text(&format!($($text)*)))
+        println_lossy!("{}", $crate::terminal::wrap_for(std::io::stdout(), &$crate::escape::text(&format!($($text)*)), 2))
     };
 }
 
@@ -27,7 +27,9 @@ mod error;
 mod exit;
 pub mod progress;
 mod prompt;
+mod wrap;
 
 pub(crate) use error::{CommandError, Result, failure, misuse};
 pub use exit::Exit;
 pub use prompt::{ADD_YES, Consent, DRY_RUN, Plan, Question, choose, label, print_lines, warn};
+pub use wrap::{LABEL_WIDTH, wrap_for};

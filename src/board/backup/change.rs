@@ -99,7 +99,9 @@ impl Change {
 
     fn report(&self, service: &Service) {
         let Some(destination) = &self.destination else {
-            return println_lossy!("Scheduled backups are off. To turn them on again: sudo bramble backup {DEFAULT_BACKUP_DIR}");
+            return println_escaped!(
+                "Scheduled backups are off. To turn them on again: sudo bramble backup {DEFAULT_BACKUP_DIR}"
+            );
         };
 
         let config =
@@ -108,8 +110,8 @@ impl Change {
         println_escaped!("Scheduled backups now go to {destination}. {log}");
         carried::report(&service.config.dirs());
         match self.recipients.is_empty() {
-            false => println_lossy!("They are encrypted. Keep the secret key off this board: no restore works without it."),
-            true => println_lossy!("They are not encrypted, and hold every Secret. To encrypt them, add --recipient."),
+            false => println_escaped!("They are encrypted. Keep the secret key off this board: no restore works without it."),
+            true => println_escaped!("They are not encrypted, and hold every Secret. To encrypt them, add --recipient."),
         }
         warn_of_shared_device(destination, &service.config.data_dir);
     }
@@ -132,7 +134,7 @@ pub fn warn_of_shared_device(destination: &Destination, data_dir: &Path) {
     if let Destination::Directory(dir) = destination
         && Placement::of(dir).zip(Placement::of(data_dir)).is_some_and(|(backups, store)| backups.shares_device(&store))
     {
-        println_lossy!("Warning: the backups are on the same device as the store, and would be lost with it.");
+        println_escaped!("Warning: the backups are on the same device as the store, and would be lost with it.");
     }
 }
 

@@ -140,7 +140,7 @@ fn stay(service: &Service, operation: &Operation) -> Result<()> {
         let plan = Plan { risks: vec!["the service gives up the store on the other disk".into()], ..Plan::default() };
         if operation.agree(&plan)? {
             folder::remove(&dirs.moved_link())?;
-            println_lossy!(
+            println_escaped!(
                 "The move has kept the old store in a directory named *.old-N, which `restore` accepts like a backup."
             );
             start(service, &Store::Missing)?;
@@ -227,7 +227,9 @@ fn start(service: &Service, store: &Store) -> Result<bool> {
     let is_clustered = service.config.initial_cluster.len() > 1;
     match store {
         Store::Intact(store) if !store.is_alone() && !is_clustered && service.boards.is_none() => {
-            println_lossy!("The store is a cluster member's. Next, where the cluster's directory is: bramble cluster sync --ssh");
+            println_escaped!(
+                "The store is a cluster member's. Next, where the cluster's directory is: bramble cluster sync --ssh"
+            );
         }
         Store::Intact(_) => return service.start().map(|()| true),
         _ if is_clustered => println_lossy!("Next: sudo bramble cluster rejoin"),

@@ -222,7 +222,7 @@ fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<()>
         println_lossy!("The service is stopped. To start it: sudo systemctl start bramble");
     }
     if service.config.initial_cluster.len() > 1 {
-        println_lossy!("To keep this state and give up boards that are lost for good: sudo bramble cluster recover");
+        println_escaped!("To keep this state and give up boards that are lost for good: sudo bramble cluster recover");
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use crate::config::{Config, lossless};
 use crate::escape;
 use crate::migrate::KineExport;
 use crate::terminal::progress::with_progress;
+use crate::terminal::wrap_for;
 
 pub use save::{SAVE, encoding_for, save};
 use source::{AT, HISTORY, MEMBER};
@@ -143,7 +144,7 @@ pub fn read_identities(files: &[String]) -> Result<Identities, Exit> {
 /// Prints each warning on a line of stderr.
 pub fn print_warnings(warnings: &[String]) {
     for warning in warnings {
-        eprintln_lossy!("Warning: {}", escape::text(warning));
+        eprintln_lossy!("{}", wrap_for(std::io::stderr(), &format!("Warning: {}", escape::text(warning)), 2));
     }
 }
 

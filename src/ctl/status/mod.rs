@@ -4,7 +4,7 @@ mod connection;
 mod problem;
 mod service;
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, stderr, stdout};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,7 @@ use crate::board::operation::pending;
 use crate::client::{Failure, block_on, timeout_after};
 use crate::escape;
 use crate::finding::Finding;
+use crate::terminal::{LABEL_WIDTH, wrap_for};
 use connection::ConnectionFlags;
 use problem::critical;
 
@@ -100,9 +101,11 @@ fn print_page(session: &mut Session, at: usize, page: &[u8], flags: &ConnectionF
         session.out.line("");
     }
     // A member of an earlier release does not escape its page.
-    let escape = if session.out.format == Format::Json { escape::json } else { escape::text };
-    for line in String::from_utf8_lossy(page).lines() {
-        session.out.line(escape(&flags.add_to_line(line)));
+    for line in String::from_utf8_lossy(page).lines().map(|line| flags.add_to_line(line)) {
+        session.out.line(match session.out.format {
+            Format::Json => escape::json(&line),
+            _ => wrap_for(stdout(), &escape::text(&line), LABEL_WIDTH),
+        });
     }
     session.out.flush()
 }
@@ -121,7 +124,7 @@ fn print_problems(
     if needs_heading {
         session.out.line(format!("{}:", escape::text(endpoint)));
     }
-    session.out.lines(problems.iter().map(|problem| flags.add_to(problem)));
+    session.out.lines(problems.iter().map(|problem| wrap_for(stdout(), &flags.add_to(problem).to_string(), LABEL_WIDTH)));
     session.out.flush()
 }
 
@@ -143,7 +146,7 @@ impl Outage {
     fn print(&self) {
         eprintln_lossy!("{}", escape::text(&self.error));
         for problem in &self.diagnosis {
-            eprintln_lossy!("{problem}");
+            eprintln_lossy!("{}", wrap_for(stderr(), &problem.to_string(), LABEL_WIDTH));
         }
     }
 }

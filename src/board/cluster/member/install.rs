@@ -275,7 +275,7 @@ impl Installer<'_> {
             println_lossy!("Revoked keys that are new to this board: {}.", self.new_revocations());
         }
         if target.join(CLIENT_KEY).exists() && !is_installed(self.dir, CLIENT_KEY)? {
-            println_lossy!("This board's client key changes. Afterwards, restart any client other than k3s that uses it.");
+            println_escaped!("This board's client key changes. Afterwards, restart any client other than k3s that uses it.");
         }
         // The CA comes last, so that a rerun repeats an interrupted change of it.
         for name in [CLIENT_KEY, CLIENT_CERT, MEMBER_CERT, MEMBER_KEY, CA_CERT] {
@@ -293,7 +293,7 @@ impl Installer<'_> {
     fn complete(&self, identity: &ResponseHeader) -> Result<()> {
         // A learner lists no members, and is never part of a quorum.
         if self.options.no_wait && probe::local(&self.service.tls).is_ok_and(|own| !own.has_quorum && !own.members.is_empty()) {
-            println_lossy!("The member runs, and has no quorum yet. Next, install the folders of the other boards.");
+            println_escaped!("The member runs, and has no quorum yet. Next, install the folders of the other boards.");
             return Ok(());
         }
         let mut quorum = self.wait_for_quorum()?;
@@ -319,7 +319,7 @@ impl Installer<'_> {
             [] => println_lossy!("Next: sudo bramble status"),
             _ => println_lossy!("Boards that have yet to join: {}.", missing.join(", ")),
         }
-        println_lossy!("Clients need a certificate. Their settings are in {INSTALLED}: k3s.yaml, kubeadm.yaml and client.env.");
+        println_escaped!("Clients need a certificate. Their settings are in {INSTALLED}: k3s.yaml, kubeadm.yaml and client.env.");
         Ok(())
     }
 

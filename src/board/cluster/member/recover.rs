@@ -35,7 +35,7 @@ fn recover(named: Option<&str>, operation: &Operation) -> Result<()> {
     let is_needed = own.members.len() > 1 || verdict.is_some();
     if own.has_quorum && own.members.len() > 1 {
         if operation.is_resumed {
-            println_lossy!("The cluster has a quorum again, so the interrupted recovery is not needed.");
+            println_escaped!("The cluster has a quorum again, so the interrupted recovery is not needed.");
             return Ok(());
         }
         return Err(failure("this board's cluster has a quorum, so there is nothing to recover"));
@@ -138,7 +138,7 @@ fn describe_waiting(own: &Probe, waiting: &[(String, Waiting)], unit: &Unit) {
         }
     }
     if !waiting.is_empty() && !unit.is_running() {
-        println_lossy!(
+        println_escaped!(
             "Waiting members may repair themselves from this board, without loss: try `sudo systemctl start bramble`."
         );
     }

@@ -102,7 +102,7 @@ impl Rejoiner<'_> {
         }
         let source = if is_source_named && self.source_has_yielded() {
             // Its cluster cannot be inspected until it serves again.
-            println_lossy!("The named board has yielded to its former cluster, whose later writes would be given up.");
+            println_escaped!("The named board has yielded to its former cluster, whose later writes would be given up.");
             self.sources[0].name.clone()
         } else {
             self.prepare(own, is_source_named)?.source

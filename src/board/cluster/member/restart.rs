@@ -51,7 +51,7 @@ impl StartedWith {
             (probe::local(&service.tls).is_ok_and(|own| self.has_lost_peers(&own, roster)), "the new addresses of its peers"),
         ];
         let Some((_, what)) = causes.into_iter().find(|(is_found, _)| *is_found) else {
-            println_lossy!("Updated {INSTALLED}. The running member reloads its certificates and the revoked keys.");
+            println_escaped!("Updated {INSTALLED}. The running member reloads its certificates and the revoked keys.");
             return Ok(());
         };
         // The new certificate is not valid at the old address, so a member that has moved cannot go on as it is.

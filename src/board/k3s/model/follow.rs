@@ -63,7 +63,7 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
         );
     }
     if elections::are_off_by_hand(settings, &own) {
-        println_lossy!("Warning: k3s's settings have leader-elect=false. Remove that before you add a second k3s server.");
+        println_escaped!("Warning: k3s's settings have leader-elect=false. Remove that before you add a second k3s server.");
     }
     if texts != drop_in.texts {
         folder::write(Path::new(RESTART_MARKER), "")?;

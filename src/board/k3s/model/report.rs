@@ -119,7 +119,7 @@ pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
     let has_k3s = facts.is_installed() || facts.fit() != Fit::NoCluster || facts.tokens.file.is_some();
     match State::of(&facts) {
         state if !has_k3s || matches!(state, State::Unmanaged | State::Agent) => {
-            return println_lossy!(
+            return println_escaped!(
                 "Next, restart kube-apiserver, kube-controller-manager, kube-scheduler and the kubelet, or any other clients."
             );
         }
@@ -147,7 +147,7 @@ pub fn print_installer_step(record: Option<&K3sRecord>, service: &Service) {
         (Some(line), Some(installed)) if line != installed => {
             println_escaped!("Warning: this cluster's k3s had another version or other flags. To install that one: {line}");
         }
-        (None, None) => println_lossy!("Then install k3s with its old settings. On any other k3s server, restart it."),
+        (None, None) => println_escaped!("Then install k3s with its old settings. On any other k3s server, restart it."),
         (_, Some(_)) => {}
     }
 }

@@ -127,7 +127,7 @@ pub fn convert(record: &mut Handover) -> Result<()> {
     if convert(scratch.save(&member)?, &service.restore_config())? != (revision, keys) {
         return Err(failure("the new store differs from etcd's data"));
     }
-    println_lossy!("Converted {keys} keys at revision {revision}, and compared them with the original.");
+    println_escaped!("Converted {keys} keys at revision {revision}, and compared them with the original.");
     record.converted = Some(revision);
     record.enter(Stage::Converted)
 }

@@ -37,7 +37,7 @@ pub fn invite(command: &Command, boards: &[Surveyed], ssh: &Ssh) {
         }
     }
     for (line, names) in ready {
-        println_lossy!("k3s's token is in place on {}. To make such a board a server, run there:", names.join(", "));
+        println_escaped!("k3s's token is in place on {}. To make such a board a server, run there:", names.join(", "));
         println_escaped!("  {line}");
     }
 }

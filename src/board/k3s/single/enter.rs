@@ -74,7 +74,7 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
 
 fn ask(node: &Node) -> Result<Choice> {
     let Summary { keys, revision, .. } = node.store.clone().unwrap_or_default();
-    println_lossy!(
+    println_escaped!(
         "Bramble's store holds a cluster that k3s does not use: {keys} keys at revision {revision}. No data is deleted."
     );
     println_lossy!("a) Continue that cluster (--continue)");
@@ -183,7 +183,7 @@ fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -
     journal.copy = Some(cluster_id);
     journal.save()?;
     let (revision, keys) = with_steps(|progress| convert(from, history, &config, progress))?;
-    println_lossy!("Converted {keys} keys at revision {revision}, and compared them with the original.");
+    println_escaped!("Converted {keys} keys at revision {revision}, and compared them with the original.");
     journal.source = Some(Source { revision, etcd_member });
     journal.save()
 }
@@ -223,12 +223,12 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
     service.enable()?;
     let revision = service.start_for_revision()?;
     match (node.facts.is_installed(), record) {
-        (false, None) => println_lossy!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
+        (false, None) => println_escaped!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
         (false, Some(record)) => print_installer_line(record),
         (true, _) => report::print_installer_step(record, service),
     }
     if service.boards.is_none() && service.config.initial_cluster.len() > 1 {
-        println_lossy!(
+        println_escaped!(
             "Warning: k3s gets only this member's endpoint. List all members in datastore-endpoint, so that it can fail over."
         );
     }
@@ -266,7 +266,7 @@ fn finish(node: &Node, journal: Journal) -> Result<()> {
     println_lossy!("k3s runs on Bramble.");
     if node.facts.is_sole_server() {
         for name in elections::remaining(&Installation::read()?.settings) {
-            println_lossy!("Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there.");
+            println_escaped!("Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there.");
         }
     }
     if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some()) || node.facts.has_lost_snapshot_place {
@@ -285,7 +285,7 @@ pub fn back_up() -> Result<()> {
     if destination
         .is_none_or(|destination| matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR)))
     {
-        println_lossy!("Next, send the backups to another disk or to a bucket: sudo bramble backup DIR|URL");
+        println_escaped!("Next, send the backups to another disk or to a bucket: sudo bramble backup DIR|URL");
     }
     Ok(())
 }

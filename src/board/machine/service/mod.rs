@@ -258,7 +258,7 @@ impl Service {
             println_lossy!("Next, on {}: sudo bramble cluster rejoin {}", names.join(" and "), self.config.name);
         }
         if names.len() > 1 {
-            println_lossy!("Switch on and rejoin one board at a time. Together they could serve their old data again.");
+            println_escaped!("Switch on and rejoin one board at a time. Together they could serve their old data again.");
         }
     }
 

@@ -51,7 +51,7 @@ impl Service {
         }
         let voters = own.members.iter().filter(|member| !member.is_learner).count();
         if voters == 2 {
-            println_lossy!("With fewer than three voters, the cluster pauses while a member restarts.");
+            println_escaped!("With fewer than three voters, the cluster pauses while a member restarts.");
         }
         if voters <= 2 {
             return Ok(());

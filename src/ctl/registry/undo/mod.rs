@@ -166,7 +166,7 @@ impl Command<'_> {
             return Ok(None);
         }
         if found.is_empty() {
-            println_lossy!("Found nothing to undo since {since}. To look further back, add an age such as --at 7d.");
+            println_escaped!("Found nothing to undo since {since}. To look further back, add an age such as --at 7d.");
             return Ok(None);
         }
         for (index, (mistake, count)) in found.iter().enumerate() {
@@ -228,7 +228,7 @@ impl Command<'_> {
             if !plan.omitted.is_empty() || !plan.terminating.is_empty() {
                 return Err(failure("no further object can return").unchanged());
             }
-            println_lossy!("Nothing is left to undo of this deletion. To list the others, run: sudo bramble undo");
+            println_escaped!("Nothing is left to undo of this deletion. To list the others, run: sudo bramble undo");
             return Ok(None);
         }
         check_store(server(&mut self.source), &plan)?;
