@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use super::Exit;
 use super::flags::{CommandLine, Flag, flag, switch};
 use super::format::{HashReport, Health, HealthReport, StatusReport};
-use super::session::Session;
+use super::session::{Session, check_key_is_readable};
 use crate::client::{Client, Failure, block_on};
 use crate::config::value::Form;
 use crate::go::{Nanos, format_duration};
@@ -38,6 +38,7 @@ pub fn took(start: Instant) -> String {
 /// `endpoint health`: checks all endpoints concurrently and reports them in completion order.
 pub fn health(line: &CommandLine) -> Result<(), Exit> {
     // A failed login is reported as the error of its endpoint.
+    check_key_is_readable(line)?;
     let mut session = Session::new(line)?;
     let limit = session.timeout;
     let endpoints = endpoints(line, &mut session)?;

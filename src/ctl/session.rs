@@ -1,5 +1,7 @@
 //! The global flags, and the client and output that they configure.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use super::flags::{CommandLine, Flag, flag, require_utf8, switch};
@@ -9,9 +11,11 @@ use super::{Exit, discovery, password};
 use crate::board::operation::Invocation;
 use crate::client::{Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
 use crate::config::value::Form;
-use crate::config::{Tls, TlsVersion, lossless};
+use crate::config::{Tls, TlsVersion, is_board_certificate, lossless};
 use crate::terminal::Consent;
 
+/// The certificates of kubeadm's stacked etcd, on the node and in the pod.
+pub(crate) const KUBEADM_PKI: &str = "/etc/kubernetes/pki/etcd";
 /// etcdctl's default request size limit, in bytes.
 const DEFAULT_MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
 
@@ -73,6 +77,7 @@ pub struct Session {
 impl Session {
     /// Creates a session from the global flags, and logs in if they name a user.
     pub fn open(line: &CommandLine) -> Result<Session, Exit> {
+        check_key_is_readable(line)?;
         let mut session = Session::new(line)?;
         log_in(&mut session.client, session.timeout)?;
         Ok(session)
@@ -122,6 +127,16 @@ impl Session {
     pub fn show(&mut self, response: &dyn Printable) -> Result<(), Exit> {
         show(response, &mut self.out)
     }
+}
+
+/// Fails with one line if the client's key is one of this machine's own, which only root can read.
+pub(crate) fn check_key_is_readable(line: &CommandLine) -> Result<(), Exit> {
+    let key = line.text("key");
+    let is_denied = || File::open(key).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    if (is_board_certificate(key) || key.starts_with(KUBEADM_PKI)) && is_denied() {
+        return Err(Exit::bad_args("only root can use this board's store: run the command with sudo"));
+    }
+    Ok(())
 }
 
 /// Runs a command that sends one request and prints the response.

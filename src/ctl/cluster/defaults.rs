@@ -6,9 +6,8 @@ use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED,
 use crate::board::machine::service::tuning::Tuning;
 use crate::config::LOOPBACK_TLS_DIR;
 use crate::ctl::flags::CommandLine;
+use crate::ctl::session::KUBEADM_PKI;
 
-/// The certificates of kubeadm's stacked etcd, on the node and in the pod.
-const KUBEADM_PKI: &str = "/etc/kubernetes/pki/etcd";
 const KUBEADM_FILES: [&str; 3] = ["ca.crt", "healthcheck-client.crt", "healthcheck-client.key"];
 const KUBEADM_MANIFESTS: &str = "/etc/kubernetes/manifests";
 

@@ -15,7 +15,7 @@ use super::Exit;
 use super::flags::CommandLine;
 use super::native::Run;
 use super::output::Format;
-use super::session::{Session, names_endpoints};
+use super::session::{Session, check_key_is_readable, names_endpoints};
 use crate::board::k3s::model::report;
 use crate::board::machine::paths::{HANDOVER_JOURNAL, SWITCH_JOURNAL};
 use crate::board::machine::service::Unit;
@@ -55,6 +55,13 @@ impl Run for Status {
             Format::Simple | Format::Json => "application/json",
             format => return Err(format.unsupported()),
         };
+        // Any user can learn why the service is down, and a program still gets the finding `client-certificate`.
+        if let Err(exit) = check_key_is_readable(line)
+            && session.out.format == Format::Simple
+            && !is_service_down()
+        {
+            return Err(exit);
+        }
         if !names_endpoints(line) {
             refresh_reports();
         }
@@ -81,6 +88,10 @@ impl Run for Status {
         }
         failed.map_or(Ok(()), |code| Err(Exit { code, text: String::new() }))
     }
+}
+
+fn is_service_down() -> bool {
+    service::installed_unit().is_some_and(|unit| !unit.is_running())
 }
 
 /// Lets the page show the board's state as of now, if this user is root. A stalled disk or server must not hold the page up.
