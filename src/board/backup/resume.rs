@@ -112,10 +112,9 @@ impl Resumption {
         if let Resumption::Possible(change) = self
             && let Some(destination) = &change.destination
         {
-            plan.say(format!("Backups will resume to {destination}. If this is only a rehearsal, add --no-resume."));
-            if !change.recipients.is_empty() {
-                plan.say(format!("They will be encrypted for: {}", change.recipients));
-            }
+            let encryption =
+                if change.recipients.is_empty() { String::new() } else { format!(", encrypted for {}", change.recipients) };
+            plan.say(format!("Backups will resume to {destination}{encryption}. If this is only a rehearsal, add --no-resume."));
         }
     }
 

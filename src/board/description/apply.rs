@@ -18,9 +18,9 @@ use crate::board::k3s::model::files::{
 use crate::board::k3s::model::installation::{EXTRACTED_DIRS, TOKEN};
 use crate::board::k3s::model::{Datastore, Fit, Installation, K3sRecord, Role, Settings, Tokens, carried_files};
 use crate::board::machine::folder;
-use crate::board::machine::paths::{OTHER_FILES, OWNERS_VARIABLES, RESTORE_DIR};
+use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::machine::service::Service;
-use crate::board::machine::service::tuning::Tuning;
+use crate::board::machine::service::tuning::{Tuning, setting_name};
 use crate::error::Fault;
 use crate::server::Bootstrap;
 use crate::terminal::{Plan, Result, failure};
@@ -232,30 +232,34 @@ impl Files {
 
     /// Says what [`Files::put_back`] would do.
     pub fn describe(&self, plan: &mut Plan) {
-        for (file, action) in &self.files {
-            let path = file.path().display();
-            match action {
-                FileAction::Create => plan.say(format!("Putting back: {path}")),
-                FileAction::Replace => {
-                    plan.say(format!("Putting back: {path}, and keeping the present one as *.{KEPT_EXTENSION}N"))
-                }
-                FileAction::Extract => plan.say(format!("Saving for you to put back: {OTHER_FILES}{path}")),
-            }
-        }
-        for dir in &self.outdated {
-            plan.say(format!("Renaming to *.{KEPT_EXTENSION}N, so that k3s recreates it from the store: {}", dir.display()));
-        }
+        let paths = |is_listed: fn(&FileAction) -> bool| {
+            Vec::from_iter(
+                self.files.iter().filter(|(_, action)| is_listed(action)).map(|(file, _)| file.path().display().to_string()),
+            )
+        };
+        let mut returning = paths(|action| !matches!(action, FileAction::Extract));
         if let Some(tuning) = &self.tuning {
             let flags =
                 [(tuning.tls, " --tls"), (tuning.low_wear, " --low-wear")].map(|(is_on, flag)| if is_on { flag } else { "" });
-            plan.say(format!("Putting back: the service's settings from `switch{}`", flags.concat()));
+            returning.push(format!("the settings of `k3s switch{}`", flags.concat()));
         }
-        for (name, value) in &self.variables {
-            plan.say(format!("Putting back: {name}={value}, in {OWNERS_VARIABLES}"));
+        returning.extend(self.variables.iter().map(|(name, value)| format!("your {} ({value})", setting_name(name))));
+        let mut renamed = paths(|action| matches!(action, FileAction::Replace));
+        renamed.extend(self.outdated.iter().map(|dir| dir.display().to_string()));
+        let lists = [
+            ("Putting back".to_owned(), returning),
+            (format!("Keeping the present ones as *.{KEPT_EXTENSION}N"), renamed),
+            (format!("Saving for you to put back, below {OTHER_FILES}"), paths(|action| matches!(action, FileAction::Extract))),
+        ];
+        let sentences = Vec::from_iter(
+            lists.iter().filter(|(_, list)| !list.is_empty()).map(|(words, list)| format!("{words}: {}", list.join(", "))),
+        );
+        if !sentences.is_empty() {
+            plan.say(sentences.join(". "));
         }
         if !self.left_out.is_empty() {
             let names = Vec::from_iter(self.left_out.iter().cloned()).join(", ");
-            plan.say(format!("Left out, for you to set if this board needs them: {names}"));
+            plan.say(format!("Warning: left out, for you to set if this board needs them: {names}"));
         }
         if self.left_out.contains("data-dir") {
             plan.say(format!("If you set data-dir, first run: sudo cp -a {DEFAULT_SERVER_DIR} DATA_DIR/"));

@@ -21,6 +21,7 @@ use super::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::backup::{Attachments, Staging};
 use crate::config::lossless;
 use crate::data_dir::DataDir;
+use crate::escape::shell_word;
 use crate::host::volatility;
 use crate::pending_file::parent;
 use crate::server::offline::check_stopped;
@@ -81,6 +82,9 @@ impl DiskArgs {
         let mut plan = Plan { risks: risks(&service, &place, step), ..Plan::new(headline(step, &place)) };
         if service.boards.is_some() {
             plan.say("Meanwhile, a Kubernetes server on this board has no datastore, and may restart. Its pods keep running.");
+        }
+        if matches!(step, DiskAction::Move) {
+            plan.say(format!("To go back: sudo bramble disk {}", shell_word(&service.config.data_dir)));
         }
         files.describe(&mut plan);
         plan.lines.extend(place.fstab_warning()?);

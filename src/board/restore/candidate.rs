@@ -71,11 +71,13 @@ impl Candidate {
 
     /// Describes the present state, the chosen one and the losses.
     pub fn describe(&self, present: &Present) -> Plan {
-        let mut plan = Plan::new(describe_present(present));
+        let fate = match present {
+            Present::Missing | Present::Salvaged(_) => "",
+            Present::Intact(_) => ". It will be moved aside, and restoring that directory takes you back.",
+            _ => ". It will be moved aside, not deleted.",
+        };
+        let mut plan = Plan::new(describe_present(present) + fate);
         plan.lines.extend_from_slice(&self.lines);
-        if !matches!(present, Present::Missing | Present::Salvaged(_)) {
-            plan.say("The present store will be moved aside, not deleted.");
-        }
         Plan { question: Question::Always("Stop bramble.service and restore?".into()), ..plan }
     }
 

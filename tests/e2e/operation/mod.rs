@@ -3,6 +3,7 @@
 mod advice;
 mod dead_hardware;
 mod etcd_snapshots;
+mod first_minutes;
 mod interrupted;
 mod login;
 mod new_card;

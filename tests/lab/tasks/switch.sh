@@ -218,7 +218,7 @@ scenario_from_etcd() {
     checksums $SERVER/db/etcd >"$box/old"
     on pi1 "$SWITCH; bramble status -w json --endpoints=http://$(address pi1):2381"
     said '"quotaBytes":900000000'
-    said 'Not carried over: the etcd-arg snapshot-count'
+    said 'not carried over: the etcd-arg snapshot-count'
     kubectl delete node old --timeout=30s
     check_switched
     checksums $SERVER/db/etcd | diff "$box/old" - || fail "the switch should not change etcd's files"

@@ -13,6 +13,7 @@ use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::coordinator::workspace::{Options, Workspace};
 use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::k3s::model::{Direction, Handover, Stage};
+use crate::board::k3s::single::proposal::points;
 use crate::board::machine::folder::INSTALLED;
 use crate::board::remote::ssh::folder_files;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
@@ -57,7 +58,7 @@ pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: 
         let rollout = coordinator::plan::plan(&Command::Init(boards), &workspace.directory, &Survey::new());
         folders = Some((rollout.map_err(CommandError::unchanged)?, workspace));
     }
-    if !options.consent.agree(&coordinator.describe(goal))? {
+    if !options.consent.agree(&coordinator.describe(goal, &arguments))? {
         return Ok(());
     }
     coordinator.claim()?;
@@ -84,7 +85,7 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Merges the boards' reports into one plan.
-    fn describe(&self, goal: Direction) -> Plan {
+    fn describe(&self, goal: Direction, boards: &[String]) -> Plan {
         if plan::is_deserted(&self.reports) {
             let mut plan = Plan::new("No k3s server here uses Bramble. Plan: turn it off, and move its stores aside.");
             plan.risks.push("the cluster in Bramble's store is given up, also for any server on another machine".into());
@@ -103,21 +104,17 @@ impl<'a> Coordinator<'a> {
                 plan.say(format!("Plan: take the servers from the interrupted command's state to {}.", datastore(goal)))
             }
             Direction::Switch => {
-                plan.say(
-                    "Plan: stop k3s on every server, convert and compare etcd's data, form a Bramble cluster with mutual TLS,",
-                );
-                plan.say("start k3s on it, and take a backup. etcd's data is kept, and agents need no change.");
-                plan.say("- Servers then join with `bramble cluster add`. A deleted Node votes until `bramble cluster remove`.");
-                plan.say(format!("- The cluster's CA goes to {}.", self.options.dir.display()));
-            }
-            Direction::Leave => {
-                plan.say(
-                    "Plan: stop k3s and Bramble on every board, restore the data with `k3s server --cluster-reset`, and let the",
-                );
-                plan.say("other servers join. No data is deleted, and Bramble's backups end.");
-            }
-        }
-        plan.lines.extend(self.merged(|report| &report.details).iter().map(|detail| format!("- {detail}")));
+plan.say("Plan: stop k3s everywhere, and move its data to a Bramble cluster. etcd's data is kept, and agents need no change.");
+plan.say(format!("- Keep {}: from now on, only `bramble cluster` adds and removes servers, and a deleted Node still votes.", self.options.dir.display()));
+}
+Direction::Leave => plan.say("Plan: stop k3s and Bramble everywhere, and move the data to a new etcd. No data is deleted, and Bramble's backups end."),
+}
+        let way_back = match goal {
+            Direction::Switch => Direction::Leave,
+            Direction::Leave => Direction::Switch,
+        };
+        let line = way_back.line_for(boards);
+        plan.lines.extend(points(self.merged(|report| &report.details), Some(format!("To go back: {line}"))));
         plan.risks.extend(self.merged(|report| &report.risks));
         plan
     }

@@ -175,7 +175,7 @@ pub fn propose(node: &Node) -> Result<(PathBuf, Proposal)> {
 
 fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report) -> Result<()> {
     let (_, proposal) = propose(node)?;
-    report.details = proposal.details;
+    report.details = proposal.details();
     report.risks.extend(proposal.risks);
     let view = report.membership.insert(ask_datastore(node, EMBEDDED_ETCD_URL, &node.etcd_tls(), board_of)?);
     let used = Vec::from_iter(view.members.iter().filter_map(|(_, board)| Board::parse(board.trim_matches('\'')).ok()));

@@ -65,7 +65,8 @@ fn export(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
         "Plan: write Bramble's data to {}, start k3s on it, and turn bramble.service off. No data is deleted.",
         database.display()
     );
-    if !operation.agree(&Plan { risks: risks(node), ..Plan::new(line) })? {
+    let lines = vec![line, format!("To come back: {}", Direction::Switch.line())];
+    if !operation.agree(&Plan { lines, risks: risks(node), ..Plan::default() })? {
         return Ok(());
     }
     let mut journal = Journal::new(Direction::Leave, false);

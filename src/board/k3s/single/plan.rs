@@ -247,12 +247,10 @@ pub fn history(own: &Own, bytes: u64, fits: bool) -> (History, String) {
     match own {
         Own::Sqlite(_) if !fits || bytes > MAX_HISTORY_BYTES => (
             History::Drop,
-            format!("Its files take {size}, so only the current state is converted, which is all that k3s needs."),
+            format!("k3s's data takes {size}, so only the current state is converted, which is all that it needs."),
         ),
-        Own::Etcd(_) if !fits => {
-            (History::Keep, format!("Its database takes {size}. If the data in it does not fit, k3s keeps it."))
-        }
-        Own::Sqlite(_) | Own::Etcd(_) => (History::Keep, format!("Its {size} fit into the quota and onto the disk.")),
+        Own::Etcd(_) if !fits => (History::Keep, format!("k3s's data takes {size}. If that does not fit, k3s keeps it.")),
+        Own::Sqlite(_) | Own::Etcd(_) => (History::Keep, format!("k3s's data takes {size}.")),
     }
 }
 

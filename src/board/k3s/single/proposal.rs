@@ -1,5 +1,6 @@
 //! Works out the details of a switch while k3s still runs, and describes them. It changes nothing.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -12,10 +13,10 @@ use crate::board::backup::Resumption;
 use crate::board::description::{self, Files, Incoming};
 use crate::board::disk::Place;
 use crate::board::k3s::model::state::{self, SWITCH};
-use crate::board::k3s::model::{Datastore, Snapshots, StoreKind, carried_files};
+use crate::board::k3s::model::{Datastore, Direction, Snapshots, StoreKind, carried_files};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, DISK_VARIABLES};
-use crate::board::machine::service::tuning::{REQUEST_LIMIT, Tuning};
+use crate::board::machine::service::tuning::{METRICS, REQUEST_LIMIT, Tuning, setting_name};
 use crate::config::server_config::server_config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
@@ -38,8 +39,19 @@ pub struct Proposal {
     pub files: Files,
     /// The consequences to which the owner must agree.
     pub risks: Vec<String>,
-    /// The effects on settings and data, one sentence each.
-    pub details: Vec<String>,
+    /// The effects on settings and data. The sentences of a topic make one point of the plan.
+    effects: BTreeMap<Topic, Vec<String>>,
+    /// The lines about what is left for the owner to do.
+    warnings: Vec<String>,
+}
+
+/// The points of a plan, apart from the way back.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Topic {
+    Access,
+    Wear,
+    Store,
+    Backups,
 }
 
 impl Proposal {
@@ -75,7 +87,8 @@ impl Proposal {
             history: History::Keep,
             files: Files::default(),
             risks: Vec::new(),
-            details: Vec::new(),
+            effects: BTreeMap::new(),
+            warnings: Vec::new(),
         };
         proposal.choose_disk(node, asks)?;
         proposal.choose_tuning(node, wishes, asks)?;
@@ -113,11 +126,31 @@ impl Proposal {
             Switch::Fresh(Some(own)) => format!("{}\nPlan: stop k3s, move Bramble's store aside, {convert}", uses(own)),
             Switch::Fresh(None) => "Plan: move Bramble's store and k3s's CAs aside, so that k3s founds a new cluster.".into(),
         };
-        let lines = headline.lines().map(str::to_owned).chain(self.details.iter().map(|detail| format!("- {detail}"))).collect();
+        let mut lines = Vec::from_iter(headline.lines().map(str::to_owned));
+        lines.extend(points(self.details(), self.way_back(node)));
         let question = if self.risks.is_empty() { Question::IfAttended } else { Question::IfRisky };
         let mut plan = Plan { lines, risks: self.risks.clone(), question };
         self.files.describe(&mut plan);
         plan
+    }
+
+    /// The points of the plan, and then its warnings.
+    pub fn details(&self) -> Vec<String> {
+        self.effects.values().map(|sentences| sentences.join(" ")).chain(self.warnings.iter().cloned()).collect()
+    }
+
+    fn way_back(&self, node: &Node) -> Option<String> {
+        let is_single = node.facts.store.kind != StoreKind::Shared;
+        let target = if self.step.source().is_some_and(|own| matches!(own, Own::Etcd(_))) {
+            "leave for SQLite"
+        } else {
+            "go back to SQLite"
+        };
+        is_single.then(|| format!("To {target}: {}", Direction::Leave.line()))
+    }
+
+    fn note(&mut self, topic: Topic, sentence: impl Into<String>) {
+        self.effects.entry(topic).or_default().push(sentence.into());
     }
 
     fn data_dir<'a>(&'a self, node: &'a Node) -> &'a Path {
@@ -138,7 +171,7 @@ impl Proposal {
         let command = format!("sudo bramble disk {}", shell_word(&mount.point));
         let is_chosen = Path::new(DISK_VARIABLES).exists() || config.wal_dir.is_some() || is_apart(&store, Path::new("/var/lib"));
         if is_chosen || self.step.source().is_none() {
-            self.details.push(format!("The store stays in {}. To move it to k3s's disk: {command}", config.data_dir.display()));
+            self.note(Topic::Store, format!("The store stays in {}, unless you run `{command}`.", config.data_dir.display()));
             return Ok(());
         }
         let is_within_k3s = mount.point.starts_with(existing_part(parent(&node.k3s.settings.server_dir())));
@@ -151,12 +184,12 @@ impl Proposal {
                 config.data_dir.display()
             )),
             Ok(place) => {
-                self.details.push(format!("The data stays on its disk, in {}.", place.dir.display()));
+                self.note(Topic::Store, format!("The data stays on its disk, in {}.", place.dir.display()));
                 if is_within_k3s {
                     self.risks
                         .push("the disk is mounted within k3s's directory, so k3s's uninstaller would delete the store".into());
                 }
-                self.details.extend(place.fstab_warning()?);
+                self.warnings.extend(place.fstab_warning()?);
                 self.place = Some(place);
             }
             Err(error) => self.risks.push(format!(
@@ -193,18 +226,18 @@ impl Proposal {
             let dropped = inherit::add_etcd_settings(&mut self.tuning, &node.k3s.settings);
             let Snapshots { variables, destination, missing, .. } = Snapshots::of(&node.k3s.settings);
             self.tuning.variables.extend(variables.into_iter().map(|(name, value)| (name.to_owned(), value)));
-            self.details.push("k3s's etcd snapshots end. Bramble takes backups instead.".into());
+            self.note(Topic::Backups, "Bramble's backups replace k3s's etcd snapshots.");
             if self.step.source().is_some()
                 && node.service.has_default_backups()
                 && let Some(place) = destination
             {
                 match Resumption::after_snapshots(&node.service, place.clone()) {
                     Resumption::Impossible(Some(why)) => self.risks.push(format!("backups cannot go to {place}, because {why}")),
-                    _ => self.details.push(format!("Backups go to {place}, with a log of the changes in between.")),
+                    _ => self.note(Topic::Backups, format!("They go to {place}.")),
                 }
             }
-            self.details.extend(missing.iter().map(|setting| format!("Not carried over: {setting}")));
-            self.details.extend(dropped.iter().map(|flag| format!("Not carried over: the etcd-arg {flag}.")));
+            self.warnings.extend(missing.iter().map(|setting| format!("Warning: not carried over: {setting}")));
+            self.warnings.extend(dropped.iter().map(|flag| format!("Warning: not carried over: the etcd-arg {flag}.")));
         }
         self.describe_variables(node);
         Ok(())
@@ -214,41 +247,48 @@ impl Proposal {
         let present = &node.service.tuning;
         // A listener of the owner's overrides the one with TLS.
         if self.tuning.tls && !(present.tls && node.facts.is_open) {
-            self.details.push(
-                "Only root can use the store, by mutual TLS (--tls). If other programs here use it without a certificate, add --no-tls.".into(),
-            );
+            self.note(Topic::Access, "Only root can use the store. To let other programs in, add --no-tls.");
         } else if node.facts.is_open || present.tls {
-            self.details
-                .push("Every user of this board, and every pod on its network, can read and change Kubernetes's Secrets.".into());
+            self.note(
+                Topic::Access,
+                "Every user of this board, and every pod on its network, can read and change Kubernetes's Secrets.",
+            );
         }
-        self.details.extend(self.tuning.low_wear.then(|| {
-            "The disk is spared (--low-wear): a power cut can lose the last 30 s of Kubernetes's leases and events, and recent file \
-             times, but nothing else. To sync every write, add --no-low-wear."
-                .to_owned()
-        }));
-        if present.low_wear && !self.tuning.low_wear {
-            self.details.push("Every write is synced again.".to_owned());
+        if self.tuning.low_wear {
+            self.note(Topic::Wear, "To spare the disk, a power cut may lose 30 s of leases and events, and recent file times.");
+            self.note(Topic::Wear, "To sync every write, add --no-low-wear.");
+        } else if present.low_wear {
+            self.note(Topic::Wear, "Every write is synced again.");
         }
     }
 
+    /// The request limit and the metrics port only keep what k3s had, so they need no mention.
     fn describe_variables(&mut self, node: &Node) {
         let present = &node.service.tuning;
+        let mut inherited = Vec::new();
         for (name, value) in self.tuning.variables.iter().filter(|(name, value)| present.variables.get(*name) != Some(value)) {
-            self.details.push(match owners_value(node, name).filter(|own| own != value) {
-                Some(own) => format!("The service keeps its setting {name}={own}, instead of {value}."),
-                None if (name.as_str(), value.as_str()) == REQUEST_LIMIT => "Objects may take up to 2 MiB, as on SQLite.".into(),
-                None => format!("The service gets {name}={value}."),
-            });
+            match owners_value(node, name).filter(|own| own != value) {
+                Some(own) => {
+                    self.warnings.push(format!("Warning: your {} of {own} stays, instead of {value}.", setting_name(name)))
+                }
+                None if [REQUEST_LIMIT, METRICS].contains(&(name.as_str(), value.as_str())) => {}
+                None => inherited.push(setting_name(name)),
+            }
+        }
+        if !inherited.is_empty() {
+            self.note(Topic::Store, format!("These settings carry over: {}.", inherited.join(", ")));
         }
     }
 
+    /// On SQLite, k3s holds no elections either.
     fn describe_elections(&mut self, node: &Node) {
-        if node.facts.is_sole_server() {
-            self.details.push("Leader elections are off, and k3s's own is slow, until other servers can reach the store.".into());
-        } else {
-            self.details.push(
-                "Leader elections are on, because other servers can reach the store. A stall of 10 s then restarts k3s.".into(),
+        if !node.facts.is_sole_server() {
+            self.note(
+                Topic::Wear,
+                "Leader elections are on, because other servers can reach the store. A stall of 10 s then restarts k3s.",
             );
+        } else if node.k3s.has_had_etcd() || self.step == Switch::Adjust && !node.facts.stops_elections {
+            self.note(Topic::Wear, "Leader elections are off while this is the only server.");
         }
     }
 
@@ -261,7 +301,9 @@ impl Proposal {
                 if let Some(program) = sqlite::other_reader(path, node.k3s.unit.as_ref()) {
                     return Err(refused(&format!("{program} has k3s's database open: stop it first")));
                 }
-                self.details.extend(quota.map(|quota| format!("Unlike SQLite, the store has a quota: {}.", format_bytes(quota))));
+                if let Some(quota) = quota {
+                    self.note(Topic::Store, format!("Unlike SQLite, the store has a quota: {}.", format_bytes(quota)));
+                }
                 sqlite::size(path)
             }
             Own::Etcd(dir) => DataDir::at(dir).db.metadata().map_or(0, |db| db.len()),
@@ -276,7 +318,7 @@ impl Proposal {
         let job = format!("If a job of yours copies it, have that copy Bramble's backups, by default {DEFAULT_BACKUP_DIR}/*");
         self.risks.push(format!("{} will no longer hold the cluster. {job}", parent(own.path()).display()));
         self.history = history;
-        self.details.insert(0, sentence);
+        self.note(Topic::Store, sentence);
         Ok(())
     }
 
@@ -306,9 +348,15 @@ impl Proposal {
             let keys = node.store.as_ref().map_or(0, |store| store.keys);
             self.risks.push(format!("Kubernetes loses the store's {keys} keys. The old store and its backups are kept"));
         } else if let (Switch::Select, Some(obstacle)) = (&self.step, state::token_obstacle(facts.fit())) {
-            self.details.push(format!("{obstacle} before you install k3s. Otherwise it will not start."));
+            self.warnings.push(format!("Warning: {obstacle} before you install k3s. Otherwise it will not start."));
         }
     }
+}
+
+/// The lines for [`Proposal::details`], with the way back as the last point.
+pub fn points(details: Vec<String>, way_back: Option<String>) -> Vec<String> {
+    let (warnings, effects): (Vec<_>, Vec<_>) = details.into_iter().partition(|detail| detail.contains("Warning: "));
+    effects.into_iter().chain(way_back).map(|point| format!("- {point}")).chain(warnings).collect()
 }
 
 /// The command that applies what a plan with a question would have included, and `wishes` have not declined.

@@ -55,6 +55,16 @@ pub struct Tuning {
     pub variables: BTreeMap<String, String>,
 }
 
+/// A variable's name for a message, such as `backup interval`.
+pub fn setting_name(variable: &str) -> String {
+    match variable.trim_start_matches("ETCD_") {
+        "QUOTA_BACKEND_BYTES" => "quota".to_owned(),
+        "MAX_REQUEST_BYTES" => "request limit".to_owned(),
+        "LISTEN_METRICS_URLS" => "metrics address".to_owned(),
+        name => name.to_lowercase().replace('_', " "),
+    }
+}
+
 impl Tuning {
     /// Reads the drop-in.
     pub fn read() -> Result<Tuning> {

@@ -303,7 +303,7 @@ fn check_store(server: &mut Server, plan: &UndoPlan<'_>) -> Result<()> {
     if status.db_size_quota > 0 && status.db_size_in_use + needed > status.db_size_quota {
         let cause =
             format!("the objects need up to {}, which would exceed the store's quota", format_bytes(needed.unsigned_abs()));
-        return Err(failure(cause).unchanged().remedy("Raise ETCD_QUOTA_BACKEND_BYTES, or undo fewer objects"));
+        return Err(failure(cause).unchanged().remedy("Raise the quota, or undo fewer objects"));
     }
     Ok(())
 }
