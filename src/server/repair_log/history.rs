@@ -87,6 +87,11 @@ impl History {
         self.sync_days.drain(..self.sync_days.len().saturating_sub(MAX_DAYS));
     }
 
+    /// The mean sync latency of each recorded day, oldest first.
+    pub fn daily_syncs(&self) -> impl Iterator<Item = Duration> {
+        self.sync_days.iter().map(SyncDay::mean)
+    }
+
     /// `None` until two weeks are recorded. Only the order of the days counts, so a wrong clock does no harm.
     pub fn sync_trend(&self) -> Option<SyncTrend> {
         let days = &self.sync_days;
@@ -95,11 +100,17 @@ impl History {
     }
 }
 
+impl SyncDay {
+    fn mean(&self) -> Duration {
+        Duration::from_micros(self.micros / self.syncs.max(1))
+    }
+}
+
 /// The median of the days' means, which one busy day does not move.
 fn median(days: &[SyncDay]) -> Duration {
-    let mut means: Vec<u64> = days.iter().map(|day| day.micros / day.syncs.max(1)).collect();
+    let mut means = Vec::from_iter(days.iter().map(SyncDay::mean));
     means.sort_unstable();
-    Duration::from_micros(means[means.len() / 2])
+    means[means.len() / 2]
 }
 
 #[cfg(test)]

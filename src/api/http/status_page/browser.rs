@@ -61,7 +61,13 @@ fn degraded_cluster() -> MemberStatus {
         history_percent: 62,
         largest_directory: None,
     });
-    health.backups.as_mut().unwrap().destination = "/mnt/usb".into();
+    let backups = health.backups.as_mut().unwrap();
+    backups.destination = "/mnt/usb/bramble".into();
+    backups.log.get_or_insert_default().interval = Duration::from_secs(10);
+    for day in 0..40 {
+        let micros = if day == 17 { 7900 } else { 3300 + day * 7919 % 700 };
+        health.history.add_syncs(1000, Duration::from_millis(micros), Duration::from_secs(day * 86_400));
+    }
     let megabytes = [24, 25, 23, 26, 24, 61, 30, 25, 24, 23, 25, 24, 26, 25, 24, 38, 25, 24, 23, 11];
     let writes = [
         ("/registry/leases/", 71_800),
@@ -99,6 +105,21 @@ fn degraded_cluster() -> MemberStatus {
     }
 }
 
+/// A k3s server after the default switch, with its backups on a stick.
+fn healthy_board() -> MemberStatus {
+    let mut status = degraded_cluster();
+    status.device = None;
+    let health = &mut status.health;
+    health.members.truncate(1);
+    health.figures.k3s = serde_json::from_str(r#"{"state":"switched","summary":"uses this store","findings":[]}"#).ok();
+    health.figures.store.keys = 1874;
+    health.figures.db_in_use_bytes = 46_000_000;
+    for bytes in &mut health.figures.written.bytes {
+        *bytes /= 12;
+    }
+    status
+}
+
 #[test]
 fn system_serial_page_fits_phone_and_desktop() {
     let Some(browser) = browser() else {
@@ -114,7 +135,7 @@ fn system_serial_page_fits_phone_and_desktop() {
     }
     let pages = [
         ("status", degraded_cluster()),
-        ("status-healthy", sample()),
+        ("status-healthy", healthy_board()),
         ("status-long", long),
         ("status-new", MemberStatus::default()),
     ];
@@ -123,12 +144,12 @@ fn system_serial_page_fits_phone_and_desktop() {
         std::fs::write(&plain, html::write(&status)).unwrap();
         std::fs::write(&measured, html::write(&status).replace("<main>", &format!("{MEASURE}<main>"))).unwrap();
         // Chromium's windows are no narrower than 500 pixels.
-        for (device, size) in [("desk", "1100,1420"), ("phone", "500,2100")] {
+        for (device, size, pictured) in [("desk", "1000,740", "status-healthy"), ("phone", "500,1300", "status")] {
             let dom = run(&browser, dir.path(), size, false, &["--dump-dom".to_owned()], &measured);
             assert!(dom.contains("data-trouble=\"none\""), "{name} on a {device}: {dom}");
-            if name == "status" {
-                assert!(dom.contains(">degraded</b>") && dom.contains("<code>bramble cluster replace pi3 --ssh</code>"), "{dom}");
-                let screenshot = screenshots.join(format!("{name}-{device}.png"));
+            if name == pictured {
+                assert!(dom.contains(if name == "status" { ">degraded</b>" } else { ">healthy</b>" }), "{dom}");
+                let screenshot = screenshots.join(format!("status-{device}.png"));
                 run(&browser, dir.path(), size, device == "phone", &[format!("--screenshot={}", screenshot.display())], &plain);
                 assert!(screenshot.metadata().unwrap().len() > 10_000, "{} shows nothing", screenshot.display());
             }

@@ -2,29 +2,38 @@
 
 use std::fmt::Write as _;
 
+use super::answers::{self, Answer};
+use super::titles::title;
 use super::{MemberStatus, milliseconds, span};
 use crate::api::http::findings::{self, Verdict};
 use crate::escape;
+use crate::finding::Finding;
 use crate::go::format_bytes;
 
 /// Most key prefixes shown.
 const PREFIXES: usize = 8;
+/// Fewest days for which the chart of syncs has room.
+const MIN_DAYS: usize = 28;
 const STYLE: &str = include_str!("style.css");
 
 /// Renders the complete status page.
 pub fn write(status: &MemberStatus) -> String {
     let name = escaped(&status.name());
+    let findings = findings::check(&status.health);
+    let verdict = Verdict::of(&findings).name();
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\
-         <meta http-equiv=\"refresh\" content=\"15\">\n<title>{name} · Bramble</title>\n<style>\n{STYLE}</style>\n<main>\n"
+         <meta http-equiv=\"refresh\" content=\"15\">\n<title>{verdict} · {name} · Bramble</title>\n\
+         <style>\n{STYLE}</style>\n<main>\n"
     );
-    header(status, &name, &mut page);
-    members(status, &mut page);
-    totals(status, &mut page);
-    history(status, &mut page);
-    writes(status, &mut page);
-    flash(status, &mut page);
-    syncs(status, &mut page);
+    header(status, &name, verdict, &mut page);
+    questions(status, &findings, &mut page);
+    for finding in &findings {
+        finding_card(finding, &mut page);
+    }
+    for section in [members, store, history, daily_syncs, flash, syncs, writes] {
+        section(status, &mut page);
+    }
     let version = env!("CARGO_PKG_VERSION");
     _ = writeln!(page, "<footer>Bramble {version} · cluster {:x} · term {}</footer>\n</main>", status.cluster, status.term);
     page
@@ -50,47 +59,74 @@ fn grouped(number: u64) -> String {
     digits.char_indices().map(|(at, digit)| format!("{}{digit}", separator(at))).collect()
 }
 
-fn header(status: &MemberStatus, name: &str, page: &mut String) {
+fn header(status: &MemberStatus, name: &str, verdict: &str, page: &mut String) {
     let role = if status.health.leader == Some(status.health.own) { "leader" } else { "member" };
-    let findings = findings::check(&status.health);
-    let verdict = Verdict::of(&findings).name();
-    let cluster = members_count(status);
-    let k3s = status.health.figures.k3s.as_ref().map(|k3s| format!(" · k3s {}", escaped(&k3s.summary))).unwrap_or_default();
-    _ = writeln!(page, "<header><h1>{name}</h1><p>{role} of {cluster}{k3s}</p><b class=\"{verdict}\">{verdict}</b></header>");
-    for finding in &findings {
-        let severity = finding.severity.name();
-        _ = write!(page, "<div class=\"finding {severity}\"><h2>{severity}</h2><p>{}</p>", escaped(&finding.message));
-        if let Some(command) = &finding.command {
-            _ = write!(page, "<code>{}</code>", escaped(command));
-        }
-        page.push_str("</div>\n");
-    }
-}
-
-fn members_count(status: &MemberStatus) -> String {
-    match status.health.members.len() {
-        0 | 1 => "a single-member cluster".to_owned(),
-        count => format!("a {count}-member cluster"),
-    }
-}
-
-fn totals(status: &MemberStatus, page: &mut String) {
-    let figures = &status.health.figures;
-    let quota = match figures.quota_bytes {
-        0 => "no quota".to_owned(),
-        quota => format!("{}% of {}", figures.quota_percent(), format_bytes(quota)),
+    let place = match status.health.members.len() {
+        0 | 1 => "the only member".to_owned(),
+        count => format!("{role} of a {count}-member cluster"),
     };
-    let revision = grouped(figures.store.current.unsigned_abs());
-    let totals = [
-        ("Keys", grouped(figures.store.keys as u64), format!("at revision {revision}")),
-        ("Database", format_bytes(figures.db_in_use_bytes), quota),
-        ("WAL", format_bytes(figures.wal_bytes), "segments are recycled".to_owned()),
-    ];
-    page.push_str("<section class=\"figures\">\n");
-    for (name, value, more) in totals {
-        _ = writeln!(page, "<div><h2>{name}</h2><strong>{value}</strong><small>{more}</small></div>");
+    let k3s = status.health.figures.k3s.as_ref().map(|k3s| format!(" · k3s {}", escaped(&k3s.summary))).unwrap_or_default();
+    _ = writeln!(page, "<header><h1>{name}</h1><p>{place}{k3s}</p><b class=\"{verdict}\">{verdict}</b></header>");
+}
+
+fn questions(status: &MemberStatus, findings: &[Finding], page: &mut String) {
+    page.push_str("<div class=\"answers\">\n");
+    for (question, Answer { verdict, headline, detail }) in answers::all(status, findings) {
+        let class = verdict.map_or("", Verdict::name);
+        let detail = escaped(&detail);
+        _ = writeln!(page, "<section class=\"{class}\"><h2>{question}</h2><strong>{headline}</strong><p>{detail}</p></section>");
     }
-    page.push_str("</section>\n");
+    page.push_str("</div>\n");
+}
+
+fn finding_card(finding: &Finding, page: &mut String) {
+    let severity = finding.severity.name();
+    _ = write!(page, "<div class=\"finding {severity}\"><h2>{} <small>{severity}</small></h2>", title(finding));
+    _ = write!(page, "<p>{}</p>", escaped(&finding.message));
+    if let Some(command) = &finding.command {
+        _ = write!(page, "<code>{}</code>", escaped(command));
+    }
+    page.push_str("</div>\n");
+}
+
+fn store(status: &MemberStatus, page: &mut String) {
+    let figures = &status.health.figures;
+    _ = write!(page, "<section><h2>Store</h2>\n<p><strong>{}</strong> ", format_bytes(figures.db_in_use_bytes));
+    if figures.quota_bytes == 0 {
+        page.push_str("in use, without a quota</p>\n");
+    } else {
+        let percent = figures.quota_percent();
+        let class = if figures.is_near_quota() { "degraded" } else { "healthy" };
+        _ = writeln!(page, "of the quota of {} ({percent}%)</p>", format_bytes(figures.quota_bytes));
+        _ = writeln!(page, "<div class=\"quota {class}\" style=\"--part:{}%\"></div>", percent.clamp(1, 100));
+    }
+    let keys = grouped(figures.store.keys as u64);
+    let revision = grouped(figures.store.current.unsigned_abs());
+    _ = writeln!(
+        page,
+        "<dl><dt>keys<dd>{keys}<dt>revision<dd>{revision}<dt>WAL<dd>{}</dl>\n</section>",
+        format_bytes(figures.wal_bytes)
+    );
+}
+
+fn daily_syncs(status: &MemberStatus, page: &mut String) {
+    page.push_str("<section><h2>Sync time by day</h2>\n");
+    let means = status.health.history.daily_syncs();
+    let days = Vec::from_iter(means.map(|mean| (format!("{:.1} ms", mean.as_secs_f64() * 1000.0), mean.as_micros() as u64)));
+    let Some(((last, _), (worst, _))) = days.last().zip(days.iter().max_by_key(|(_, micros)| micros)) else {
+        return page.push_str("<p>Nothing is recorded yet.</p>\n</section>\n");
+    };
+    _ = writeln!(
+        page,
+        "<p><strong>{last}</strong> on the last day</p>\n<small>{worst} on the slowest. A worn card gets slower.</small>"
+    );
+    let missing = (days.len()..MIN_DAYS).map(|_| (String::new(), 0));
+    bars(&Vec::from_iter(missing.chain(days.iter().cloned())), page);
+    _ = writeln!(
+        page,
+        "<div class=\"scale\"><span>{} days of running</span><span>now</span></div>\n</section>",
+        days.len().max(MIN_DAYS)
+    );
 }
 
 /// Draws a bar chart scaled to its largest value. Every non-zero bar is visible.
@@ -98,7 +134,7 @@ fn bars(values: &[(String, u64)], page: &mut String) {
     let most = values.iter().map(|(_, value)| *value).max().unwrap_or(0).max(1);
     page.push_str("<div class=\"bars\">\n");
     for (name, value) in values {
-        let part = if *value == 0 { 0 } else { (value * 100 / most).max(2) };
+        let part = if *value == 0 { 0 } else { (value.saturating_mul(100) / most).max(2) };
         _ = writeln!(page, "<i style=\"--part:{part}%\" title=\"{name}\"></i>");
     }
     page.push_str("</div>\n");
@@ -128,7 +164,7 @@ fn flash(status: &MemberStatus, page: &mut String) {
 }
 
 fn syncs(status: &MemberStatus, page: &mut String) {
-    page.push_str("<section><h2>WAL sync latency</h2>\n");
+    page.push_str("<section><h2>Sync times since the start</h2>\n");
     let Some((p50, p99)) = status.sync_percentile(50).zip(status.sync_percentile(99)) else {
         return page.push_str("<p>No syncs since startup.</p>\n</section>\n");
     };
@@ -158,14 +194,22 @@ fn writes(status: &MemberStatus, page: &mut String) {
 }
 
 fn members(status: &MemberStatus, page: &mut String) {
+    if status.health.members.len() < 2 {
+        return;
+    }
     let quorum = status.quorum_summary().map(|summary| format!(" <small>{summary}</small>")).unwrap_or_default();
     _ = writeln!(page, "<section class=\"members\"><h2>Members{quorum}</h2>\n<table>");
     for member in &status.health.members {
         let name = if member.name.is_empty() { "not started".to_owned() } else { escaped(&member.name) };
         let urls = escaped(&member.client_urls.join(" "));
-        let class = if member.contact.is_working() { "" } else { " class=\"degraded\"" };
+        let class = match (member.contact.is_reachable(), member.contact.is_working()) {
+            (_, true) => "healthy",
+            (true, false) => "degraded",
+            (false, false) => "failing",
+        };
         let contact = status.contact_summary(member);
-        _ = writeln!(page, "<tr><td>{name} <small>{urls}</small><td><small{class}>{contact}</small><td>{}", status.role(member));
+        let role = status.role(member);
+        _ = writeln!(page, "<tr><td>{name} <small>{urls}</small><td><small>{contact}</small><td><b class=\"{class}\">{role}</b>");
     }
     page.push_str("</table>\n</section>\n");
 }
@@ -188,7 +232,8 @@ mod tests {
     fn page_is_complete_and_has_no_scripts() {
         let page = write(&sample());
         for part in [
-            "<title>pi1 · Bramble</title>",
+            "<title>healthy · pi1 · Bramble</title>",
+            "class=\"quota healthy\"",
             ">healthy<",
             "123\u{202f}456",
             "<strong>50 MB</strong> in the last 2 h",
@@ -197,7 +242,7 @@ mod tests {
             "<b>Advice:</b> mount mmcblk0p2 with the lazytime option",
             "<strong>≤ 2 ms</strong> median",
             "/registry/leases/<td>60.0",
-            "pi2 <small>http://pi2:2379</small><td><small>seen 0 s ago</small><td>leader",
+            "pi2 <small>http://pi2:2379</small><td><small>seen 0 s ago</small><td><b class=\"healthy\">leader",
             "&lt;pi3&gt;",
         ] {
             assert!(page.contains(part), "{part} is not in {page}");
@@ -209,7 +254,10 @@ mod tests {
     #[test]
     fn errors_and_empty_states_are_shown() {
         let page = write(&MemberStatus::default());
-        assert!(page.contains(">failing<") && page.contains("<h2>critical</h2><p>Writes fail because there is no leader"));
+        assert!(
+            page.contains(">failing<")
+                && page.contains("<h2>No leader <small>critical</small></h2><p>Writes fail because there is no leader")
+        );
         assert!(page.contains("No syncs since startup") && page.contains("No writes yet"));
     }
 

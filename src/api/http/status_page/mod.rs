@@ -2,12 +2,14 @@
 //!
 //! The HTML page is self-contained: it loads no scripts, fonts or images.
 
+mod answers;
 #[cfg(test)]
 mod browser;
 mod html;
 mod json;
 mod prefixes;
 mod text;
+mod titles;
 
 use std::time::Duration;
 
@@ -314,6 +316,7 @@ pub mod tests {
             db_in_use_bytes: 2_100_000,
             quota_bytes: 2_147_483_648,
             wal_bytes: 8_400_000,
+            has_api_server: true,
             written: WriteStats {
                 time: Duration::from_secs(7200),
                 bytes: vec![30_000_000, 20_000_000],
@@ -324,6 +327,7 @@ pub mod tests {
         let backups = BackupStatus {
             interval: Duration::from_secs(43_200),
             revision: Some(1_200_311),
+            saved_revision: 1_200_311,
             age: Duration::from_secs(7_500),
             destination: "/mnt/<usb>".into(),
             ..BackupStatus::default()
@@ -395,7 +399,7 @@ pub mod tests {
         let page = html::write(&status);
         assert!(page.contains("every 12 h to /mnt/&lt;usb&gt;") && !page.contains("<pi3>"), "{page}");
         assert!(page.contains(">degraded<") && page.contains("<code>bramble member remove 3</code>"), "{page}");
-        assert!(page.find("Member &lt;pi3&gt;") < page.find("<h2>Members") && page.find("<h2>Members") < page.find("<h2>Keys"));
+        assert!(page.find("Member &lt;pi3&gt;") < page.find("<h2>Members") && page.find("<h2>Members") < page.find("<h2>Store"));
     }
 
     #[test]

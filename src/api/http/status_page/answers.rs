@@ -1,0 +1,134 @@
+//! Answers the three questions with which the page begins.
+
+use super::titles::{is_among, title};
+use super::{MemberStatus, milliseconds, span};
+use crate::api::http::findings::Verdict::{self, Degraded, Failing, Healthy};
+use crate::finding::{Finding, Severity};
+use crate::go::format_bytes;
+
+/// If one of these is critical, writes fail.
+const OUTAGES: &str = "no-leader quorum-failing alarm-nospace alarm-corrupt disk-space memory-limit";
+const K3S_PROBLEMS: &str = "k3s-datastore k3s-token k3s-failing switch-unfinished client-rejected";
+const RESTORE_PROBLEMS: &str = "backup-token backup-incomplete backup-failing backup-old backup-log-behind backup-attention";
+const CARD_PROBLEMS: &str =
+    "sync-pending read-pending sync-slow sync-trend disk-space corruption corruption-repaired scrub-failing";
+
+/// A few words, and one sentence that supports them.
+pub struct Answer {
+    /// `None` if it is neither good nor bad.
+    pub verdict: Option<Verdict>,
+    pub headline: String,
+    /// It may contain text from outside the program.
+    pub detail: String,
+}
+
+/// Each question with its answer. `findings` begin with the most severe.
+pub fn all(status: &MemberStatus, findings: &[Finding]) -> [(&'static str, Answer); 3] {
+    [
+        ("Does Kubernetes have its store?", service(status, findings)),
+        ("If the card died now, I would lose", loss(status, findings)),
+        ("How is the card?", card(status, findings)),
+    ]
+}
+
+fn answer(verdict: impl Into<Option<Verdict>>, headline: impl Into<String>, detail: impl Into<String>) -> Answer {
+    Answer { verdict: verdict.into(), headline: headline.into(), detail: detail.into() }
+}
+
+fn problem<'f>(findings: &'f [Finding], ids: &str) -> Option<&'f Finding> {
+    findings.iter().find(|finding| finding.is_problem() && is_among(finding, ids))
+}
+
+fn service(status: &MemberStatus, findings: &[Finding]) -> Answer {
+    let health = &status.health;
+    let is_critical = |finding: &&Finding| finding.severity == Severity::Critical;
+    let cause = |finding| format!("{}.", title(finding));
+    if let Some(target) = &health.relay_target {
+        return answer(Degraded, "Through another member", format!("This board's clients are relayed to {target}."));
+    }
+    if let Some(outage) = problem(findings, OUTAGES).filter(is_critical) {
+        return answer(Failing, "No", cause(outage));
+    }
+    let doubt = findings.first().filter(is_critical).or(problem(findings, K3S_PROBLEMS)).or(problem(findings, "out-of-service"));
+
+    match (doubt, health.figures.has_api_server) {
+        (Some(doubt), true) => answer(Degraded, "In doubt", cause(doubt)),
+        (Some(doubt), false) => answer(Failing, "No", cause(doubt)),
+        (None, true) => answer(Healthy, "Yes", "An API server is using it now."),
+        (None, false) => answer(None, "Not in use", "The store is ready, but no API server is using it."),
+    }
+}
+
+fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
+    let health = &status.health;
+    if health.voters().any(|voter| voter.id != health.own && voter.contact.is_working()) {
+        return match health.failure_tolerance() {
+            0 => answer(Degraded, "No data", "But Kubernetes would stop, because no further member may fail."),
+            _ => answer(Healthy, "Nothing", "The other members would carry on. Files in volumes are not replicated."),
+        };
+    }
+    let backups = match &health.backups {
+        _ if health.voters().count() > 1 => return answer(Failing, "Unknown", "No other member is working."),
+        None => return answer(Degraded, "Everything", "Backups are off."),
+        Some(backups) if backups.shares_device => return answer(Degraded, "Everything", "The backups are on the same card."),
+        Some(backups) if backups.saved_revision <= 1 && !backups.is_store_empty => {
+            return answer(Degraded, "Everything", "No backup is known.");
+        }
+        Some(backups) => backups,
+    };
+    let headline = status.unsaved_work().map_or("Nothing".to_owned(), |time| format!("The last {}", span(time)));
+    let interval = span(backups.log.as_ref().map_or(backups.interval, |log| log.interval));
+    match problem(findings, RESTORE_PROBLEMS) {
+        Some(problem) if status.unsaved_work().is_none() => answer(Degraded, "In doubt", format!("{}.", title(problem))),
+        Some(problem) => answer(Degraded, headline, format!("{}.", title(problem))),
+        None => {
+            answer(Healthy, headline, format!("Changes go to {} every {interval}. Files in volumes do not.", backups.destination))
+        }
+    }
+}
+
+fn card(status: &MemberStatus, findings: &[Finding]) -> Answer {
+    let syncs =
+        status.sync_percentile(50).map(|bound| format!("Most syncs take at most {}. ", milliseconds(bound))).unwrap_or_default();
+    let detail =
+        format!("{syncs}Bramble has written {} in {}.", format_bytes(status.written_bytes()), span(status.written().time));
+    match problem(findings, CARD_PROBLEMS) {
+        Some(problem) => answer(Verdict::of(std::slice::from_ref(problem)), title(problem), detail),
+        None => answer(Healthy, "No sign of trouble", detail),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::tests::{member, sample};
+    use super::*;
+    use crate::api::http::findings::check;
+    use crate::server::Health;
+
+    #[test]
+    fn answers_follow_the_state() {
+        type Change = fn(&mut Health);
+        let cases: [(Change, [&str; 3]); 8] = [
+            (|_| {}, ["Yes", "The last 9 s", "No sign of trouble"]),
+            (|health| health.figures.is_work_saved = true, ["Yes", "Nothing", "No sign of trouble"]),
+            (|health| health.figures.has_api_server = false, ["Not in use", "The last 9 s", "No sign of trouble"]),
+            (|health| health.leader = None, ["No", "The last 9 s", "No sign of trouble"]),
+            (|health| health.backups.as_mut().unwrap().shares_device = true, ["Yes", "Everything", "No sign of trouble"]),
+            (|health| health.members.push(member(2, "pi2")), ["Yes", "No data", "No sign of trouble"]),
+            (|health| health.members.extend([member(2, "pi2"), member(3, "pi3")]), ["Yes", "Nothing", "No sign of trouble"]),
+            (|health| health.integrity.errors = vec!["a page".into()], ["In doubt", "The last 9 s", "Corrupt data"]),
+        ];
+        for (change, expected) in cases {
+            let mut status = sample();
+            status.health.members.truncate(1);
+            status.health.leader = Some(1);
+            let backups = status.health.backups.as_mut().unwrap();
+            backups.unsaved_revisions = 3;
+            backups.unsaved_for = Duration::from_secs(9);
+            change(&mut status.health);
+            assert_eq!(all(&status, &check(&status.health)).map(|(_, answer)| answer.headline), expected);
+        }
+    }
+}
