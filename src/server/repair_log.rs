@@ -250,7 +250,10 @@ mod tests {
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures/repair-log1-history.json");
         let history = read(&fixture).unwrap().history;
         assert_eq!((history.power_cut_count, history.last_scrub), (3, Some(1798280000)));
-        assert_eq!(history.last_power_cut, Some(PowerCut { time: 1798100000, skipped_revisions: 1_000_000 }));
+        assert_eq!(
+            history.last_power_cut,
+            Some(PowerCut { time: 1798100000, skipped_revisions: 1_000_000, has_lost_writes: false })
+        );
         let trend = history.sync_trend().unwrap();
         assert_eq!((trend.earlier.as_millis(), trend.recent.as_millis()), (4, 6));
     }

@@ -44,6 +44,9 @@ pub(crate) struct PowerCut {
     pub time: u64,
     /// The revisions that a sole voter skipped, because writes may have been lost.
     pub skipped_revisions: u32,
+    /// The WAL shows that the disk has lost synced writes. Only the start that has found this reports it.
+    #[serde(skip)]
+    pub has_lost_writes: bool,
 }
 
 /// The WAL syncs that were recorded on one day.

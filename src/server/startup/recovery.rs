@@ -110,8 +110,12 @@ fn resume(
 ) -> Result<RecoveredWal, Fault> {
     let Startup { config, host, dirs, .. } = *start;
     let loss = TailLoss::of(&recovery);
-    let Recovery { log: recovered, base, is_tail_suspect, is_after_power_cut, repaired, .. } = recovery;
-    let power_cut = is_after_power_cut.then(|| PowerCut { time: host.clock.unix_time().as_secs(), skipped_revisions: 0 });
+    let Recovery { log: recovered, base, is_tail_suspect, is_after_power_cut, has_lost_synced_frames, repaired, .. } = recovery;
+    let power_cut = is_after_power_cut.then(|| PowerCut {
+        time: host.clock.unix_time().as_secs(),
+        skipped_revisions: 0,
+        has_lost_writes: has_lost_synced_frames,
+    });
     if let Some((path, at)) = &recovered.torn {
         let reason = match recovered.may_have_lost {
             _ if is_tail_suspect => "it was interrupted or is damaged",

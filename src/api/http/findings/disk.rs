@@ -71,9 +71,13 @@ pub fn volatile_store(health: &Health) -> Vec<Finding> {
     vec![Finding::new(id, Warning, message).run(client_command(health, "snapshot save bramble.db"))]
 }
 
-/// Skipped revisions are only a precaution. Damaged files, and backups that are ahead of the store, have findings of their own.
+/// Skipped revisions are only a precaution, and no evidence of a loss.
 pub fn power_cut(health: &Health) -> Vec<Finding> {
-    let Some((_, age)) = health.power_cut.filter(|(_, age)| *age < RECENT_POWER_CUT) else { return Vec::new() };
-    let message = format!("This member started {} ago after a power cut or system crash, and has recovered.", span(age));
-    vec![Finding::new("power-cut", Note, message)]
+    let Some((power_cut, age)) = health.power_cut.filter(|(_, age)| *age < RECENT_POWER_CUT) else { return Vec::new() };
+    let (severity, outcome) = match power_cut.has_lost_writes {
+        true => (Warning, "the disk has lost writes that it had confirmed: check your last changes"),
+        false => (Note, "has recovered"),
+    };
+    let message = format!("This member started {} ago after a power cut or system crash, and {outcome}.", span(age));
+    vec![Finding::new("power-cut", severity, message)]
 }

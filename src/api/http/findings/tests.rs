@@ -73,7 +73,9 @@ fn disarm_is_not_printed_while_a_member_is_suspect() {
 #[test]
 fn power_cut_and_repair_become_history() {
     let mut health = cluster(&["a"], &[]);
-    let power_cut = PowerCut { time: 0, skipped_revisions: 1_000_000 };
+    let power_cut = PowerCut { time: 0, skipped_revisions: 1_000_000, has_lost_writes: false };
+    health.power_cut = Some((PowerCut { has_lost_writes: true, ..power_cut }, Duration::ZERO));
+    assert_eq!(Verdict::of(&check(&health)), Verdict::Degraded);
     health.power_cut = Some((power_cut, Duration::from_secs(3599)));
     assert_eq!(find(&health, "power-cut").unwrap().severity, Severity::Note);
     health.power_cut = Some((power_cut, Duration::from_secs(3600)));

@@ -11,7 +11,7 @@ const OUTAGES: &str = "no-leader quorum-failing alarm-nospace alarm-corrupt disk
 const K3S_PROBLEMS: &str = "k3s-datastore k3s-token k3s-failing switch-unfinished client-rejected";
 const RESTORE_PROBLEMS: &str = "backup-token backup-incomplete backup-failing backup-old backup-log-behind backup-attention";
 const CARD_PROBLEMS: &str =
-    "sync-pending read-pending sync-slow sync-trend disk-space corruption corruption-repaired scrub-failing";
+    "sync-pending read-pending sync-slow sync-trend disk-space corruption corruption-repaired scrub-failing power-cut";
 
 /// A few words, and one sentence that supports them.
 pub struct Answer {

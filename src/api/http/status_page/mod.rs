@@ -341,7 +341,7 @@ pub mod tests {
             now: 1_800_000_000,
             ..Health::default()
         };
-        health.history.add_power_cut(PowerCut { time: health.now - 12 * 86_400, skipped_revisions: 0 });
+        health.history.add_power_cut(PowerCut { time: health.now - 12 * 86_400, skipped_revisions: 0, has_lost_writes: false });
         health.history.last_scrub = Some(health.now - 5 * 3600);
         MemberStatus {
             cluster: 0xabc,

@@ -57,6 +57,9 @@ pub fn is_among(finding: &Finding, ids: &str) -> bool {
 
 /// A command of a later release can report an id that this server does not know.
 pub fn title(finding: &Finding) -> &'static str {
+    if finding.id == "power-cut" && finding.is_problem() {
+        return "A power cut has lost writes";
+    }
     TITLES.iter().find(|(ids, _)| is_among(finding, ids)).map_or("Needs attention", |(_, title)| title)
 }
 
