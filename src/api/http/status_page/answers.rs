@@ -7,9 +7,12 @@ use crate::finding::{Finding, Severity};
 use crate::go::format_bytes;
 
 /// If one of these is critical, writes fail.
-const OUTAGES: &str = "no-leader quorum-failing alarm-nospace alarm-corrupt disk-space memory-limit";
+const OUTAGES: &str = "no-leader quorum-failing alarm-nospace alarm-corrupt memory-limit";
+/// These stop the writes too, unless the other members are a majority.
+const DISK_OUTAGES: &str = "disk-space sync-pending";
 const K3S_PROBLEMS: &str = "k3s-datastore k3s-token k3s-failing switch-unfinished client-rejected";
-const RESTORE_PROBLEMS: &str = "backup-token backup-incomplete backup-failing backup-old backup-log-behind backup-attention";
+const RESTORE_PROBLEMS: &str = "backup-token backup-incomplete backup-attention";
+const BACKUP_DELAYS: &str = "backup-failing backup-old backup-log-behind";
 const CARD_PROBLEMS: &str =
     "sync-pending read-pending sync-slow sync-trend disk-space corruption corruption-repaired scrub-failing power-cut";
 
@@ -46,10 +49,15 @@ fn service(status: &MemberStatus, findings: &[Finding]) -> Answer {
     if let Some(target) = &health.relay_target {
         return answer(Degraded, "Through another member", format!("This board's clients are relayed to {target}."));
     }
-    if let Some(outage) = problem(findings, OUTAGES).filter(is_critical) {
+    let disk_outage = if 2 * health.working_voters() > health.voters().count() { None } else { problem(findings, DISK_OUTAGES) };
+    if let Some(outage) = problem(findings, OUTAGES).or(disk_outage).filter(is_critical) {
         return answer(Failing, "No", cause(outage));
     }
-    let doubt = findings.first().filter(is_critical).or(problem(findings, K3S_PROBLEMS)).or(problem(findings, "out-of-service"));
+    let doubt = findings
+        .first()
+        .filter(is_critical)
+        .or(problem(findings, K3S_PROBLEMS))
+        .or(problem(findings, "out-of-service read-pending"));
 
     match (doubt, health.figures.has_api_server) {
         (Some(doubt), true) => answer(Degraded, "In doubt", cause(doubt)),
@@ -63,7 +71,7 @@ fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let health = &status.health;
     if health.voters().any(|voter| voter.id != health.own && voter.contact.is_working()) {
         return match health.failure_tolerance() {
-            0 => answer(Degraded, "No data", "But Kubernetes would stop, because no further member may fail."),
+            0 => answer(Degraded, "The quorum", "Kubernetes would stop, but another member has the data."),
             _ => answer(Healthy, "Nothing", "The other members would carry on. Files in volumes are not replicated."),
         };
     }
@@ -74,14 +82,18 @@ fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
         Some(backups) if backups.saved_revision <= 1 && !backups.is_store_empty => {
             return answer(Degraded, "Everything", "No backup is known.");
         }
+        Some(backups) if backups.is_on_system_device => {
+            return answer(Degraded, "The backups", "They are on the card, and the store is on another disk.");
+        }
         Some(backups) => backups,
     };
     let headline = status.unsaved_work().map_or("Nothing".to_owned(), |time| format!("The last {}", span(time)));
     let interval = span(backups.log.as_ref().map_or(backups.interval, |log| log.interval));
-    match problem(findings, RESTORE_PROBLEMS) {
-        Some(problem) if status.unsaved_work().is_none() => answer(Degraded, "In doubt", format!("{}.", title(problem))),
-        Some(problem) => answer(Degraded, headline, format!("{}.", title(problem))),
-        None => {
+    match (problem(findings, RESTORE_PROBLEMS), problem(findings, BACKUP_DELAYS)) {
+        (Some(problem), _) => answer(Degraded, "Perhaps everything", format!("{}.", title(problem))),
+        (None, Some(delay)) if status.unsaved_work().is_none() => answer(Degraded, "Unknown", format!("{}.", title(delay))),
+        (None, Some(delay)) => answer(Degraded, headline, format!("{}.", title(delay))),
+        (None, None) => {
             answer(Healthy, headline, format!("Changes go to {} every {interval}. Files in volumes do not.", backups.destination))
         }
     }
@@ -110,13 +122,29 @@ mod tests {
     #[test]
     fn answers_follow_the_state() {
         type Change = fn(&mut Health);
-        let cases: [(Change, [&str; 3]); 8] = [
+        let cases: [(Change, [&str; 3]); 11] = [
+            (|health| health.backups.as_mut().unwrap().is_on_system_device = true, ["Yes", "The backups", "No sign of trouble"]),
+            (
+                |health| {
+                    health.figures.is_work_saved = true;
+                    health.blocked_for = Some(Duration::from_secs(9));
+                },
+                ["In doubt", "The last 9 s", "The disk hangs"],
+            ),
+            (
+                |health| {
+                    health.sync_pending = Duration::from_secs(9);
+                    health.is_disk_stalled = true;
+                    health.members[0].contact.is_disk_stalled = true;
+                },
+                ["No", "The last 9 s", "The disk hangs"],
+            ),
             (|_| {}, ["Yes", "The last 9 s", "No sign of trouble"]),
             (|health| health.figures.is_work_saved = true, ["Yes", "Nothing", "No sign of trouble"]),
             (|health| health.figures.has_api_server = false, ["Not in use", "The last 9 s", "No sign of trouble"]),
             (|health| health.leader = None, ["No", "The last 9 s", "No sign of trouble"]),
             (|health| health.backups.as_mut().unwrap().shares_device = true, ["Yes", "Everything", "No sign of trouble"]),
-            (|health| health.members.push(member(2, "pi2")), ["Yes", "No data", "No sign of trouble"]),
+            (|health| health.members.push(member(2, "pi2")), ["Yes", "The quorum", "No sign of trouble"]),
             (|health| health.members.extend([member(2, "pi2"), member(3, "pi3")]), ["Yes", "Nothing", "No sign of trouble"]),
             (|health| health.integrity.errors = vec!["a page".into()], ["In doubt", "The last 9 s", "Corrupt data"]),
         ];

@@ -144,7 +144,7 @@ fn system_serial_page_fits_phone_and_desktop() {
         std::fs::write(&plain, html::write(&status)).unwrap();
         std::fs::write(&measured, html::write(&status).replace("<main>", &format!("{MEASURE}<main>"))).unwrap();
         // Chromium's windows are no narrower than 500 pixels.
-        for (device, size, pictured) in [("desk", "1000,740", "status-healthy"), ("phone", "500,1300", "status")] {
+        for (device, size, pictured) in [("desk", "1000,732", "status-healthy"), ("phone", "500,1310", "status")] {
             let dom = run(&browser, dir.path(), size, false, &["--dump-dom".to_owned()], &measured);
             assert!(dom.contains("data-trouble=\"none\""), "{name} on a {device}: {dom}");
             if name == pictured {

@@ -189,7 +189,8 @@ impl MemberStatus {
     fn unsaved_work(&self) -> Option<Duration> {
         let backups = self.health.backups.as_ref()?;
         let time = backups.log.as_ref().filter(|log| log.is_deferring).map_or(backups.unsaved_for, |log| log.lag);
-        (backups.unsaved_revisions > 0 && !self.health.figures.is_work_saved).then(|| time.max(Duration::from_secs(1)))
+        let is_saved = self.health.figures.is_work_saved && self.health.blocked_for.is_none();
+        (backups.unsaved_revisions > 0 && !is_saved).then(|| time.max(Duration::from_secs(1)))
     }
 
     /// One line about the changes that the backups lack, if there are any or the log is on.
