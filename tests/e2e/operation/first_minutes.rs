@@ -5,8 +5,8 @@ use super::site::Site;
 /// Runs `command` on a terminal of 80 columns, and answers yes.
 fn on_terminal(site: &Site, command: &str) -> String {
     let text = site.ok(&format!("echo y | script -qec 'stty cols 80; {command}' /dev/null"));
-    println!("{text}");
-    text
+    // A line of progress erases itself.
+    Vec::from_iter(text.lines().filter_map(|line| line.rsplit("\x1b[K").next())).join("\n")
 }
 
 #[test]

@@ -58,7 +58,7 @@ pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: 
         let rollout = coordinator::plan::plan(&Command::Init(boards), &workspace.directory, &Survey::new());
         folders = Some((rollout.map_err(CommandError::unchanged)?, workspace));
     }
-    if !options.consent.agree(&coordinator.describe(goal, &arguments))? {
+    if !options.consent.agree(&coordinator.describe(goal))? {
         return Ok(());
     }
     coordinator.claim()?;
@@ -85,7 +85,7 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Merges the boards' reports into one plan.
-    fn describe(&self, goal: Direction, boards: &[String]) -> Plan {
+    fn describe(&self, goal: Direction) -> Plan {
         if plan::is_deserted(&self.reports) {
             let mut plan = Plan::new("No k3s server here uses Bramble. Plan: turn it off, and move its stores aside.");
             plan.risks.push("the cluster in Bramble's store is given up, also for any server on another machine".into());
@@ -104,17 +104,21 @@ impl<'a> Coordinator<'a> {
                 plan.say(format!("Plan: take the servers from the interrupted command's state to {}.", datastore(goal)))
             }
             Direction::Switch => {
-plan.say("Plan: stop k3s everywhere, and move its data to a Bramble cluster. etcd's data is kept, and agents need no change.");
-plan.say(format!("- Keep {}: from now on, only `bramble cluster` adds and removes servers, and a deleted Node still votes.", self.options.dir.display()));
-}
-Direction::Leave => plan.say("Plan: stop k3s and Bramble everywhere, and move the data to a new etcd. No data is deleted, and Bramble's backups end."),
-}
+                plan.say("Plan: stop k3s everywhere, and copy etcd's data to a Bramble cluster. Agents need no change.");
+                let dir = self.options.dir.display();
+                plan.say(format!(
+                    "- Keep {dir}. Only `bramble cluster` then adds and removes servers: a deleted Node still votes."
+                ));
+            }
+            Direction::Leave => {
+                plan.say("Plan: stop k3s everywhere, and copy the data to a new etcd. Bramble and its backups end.")
+            }
+        }
         let way_back = match goal {
-            Direction::Switch => Direction::Leave,
-            Direction::Leave => Direction::Switch,
+            Direction::Switch => "To go back, repeat this command with `leave` in place of `switch`.",
+            Direction::Leave => "To come back, run `sudo bramble k3s switch` on a server, which prints the command.",
         };
-        let line = way_back.line_for(boards);
-        plan.lines.extend(points(self.merged(|report| &report.details), Some(format!("To go back: {line}"))));
+        plan.lines.extend(points(self.merged(|report| &report.details), is_new.then(|| way_back.to_owned())));
         plan.risks.extend(self.merged(|report| &report.risks));
         plan
     }

@@ -241,16 +241,16 @@ pub fn leave(facts: &K3sFacts) -> Result<Leave> {
 }
 
 /// Chooses the history to convert from a datastore whose files take `bytes`. `fits` says whether that size fits the quota and the
-/// disk. Also returns the sentence for the plan.
-pub fn history(own: &Own, bytes: u64, fits: bool) -> (History, String) {
+/// disk. Also returns a sentence for the plan, if the size matters.
+pub fn history(own: &Own, bytes: u64, fits: bool) -> (History, Option<String>) {
     let size = format_bytes(bytes);
     match own {
         Own::Sqlite(_) if !fits || bytes > MAX_HISTORY_BYTES => (
             History::Drop,
-            format!("k3s's data takes {size}, so only the current state is converted, which is all that it needs."),
+            Some(format!("k3s's data takes {size}, so only the current state is converted, which is all that it needs.")),
         ),
-        Own::Etcd(_) if !fits => (History::Keep, format!("k3s's data takes {size}. If that does not fit, k3s keeps it.")),
-        Own::Sqlite(_) | Own::Etcd(_) => (History::Keep, format!("k3s's data takes {size}.")),
+        Own::Etcd(_) if !fits => (History::Keep, Some(format!("k3s's data takes {size}. If that does not fit, k3s keeps it."))),
+        Own::Sqlite(_) | Own::Etcd(_) => (History::Keep, None),
     }
 }
 

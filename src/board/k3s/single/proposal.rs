@@ -140,6 +140,9 @@ impl Proposal {
     }
 
     fn way_back(&self, node: &Node) -> Option<String> {
+        if self.step == Switch::Adjust {
+            return Some("To take a setting back, repeat this with the opposite flag, such as --no-low-wear.".to_owned());
+        }
         let is_single = node.facts.store.kind != StoreKind::Shared;
         let target = if self.step.source().is_some_and(|own| matches!(own, Own::Etcd(_))) {
             "leave for SQLite"
@@ -318,7 +321,9 @@ impl Proposal {
         let job = format!("If a job of yours copies it, have that copy Bramble's backups, by default {DEFAULT_BACKUP_DIR}/*");
         self.risks.push(format!("{} will no longer hold the cluster. {job}", parent(own.path()).display()));
         self.history = history;
-        self.note(Topic::Store, sentence);
+        if let Some(sentence) = sentence {
+            self.note(Topic::Store, sentence);
+        }
         Ok(())
     }
 
