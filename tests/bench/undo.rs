@@ -71,6 +71,7 @@ pub fn run() -> Missed {
         report.own_row(&format!("undo from the {source}, s"), worst(0), Some(30.0));
         report.own_row("  peak RSS of the command, MB", worst(1), Some(64.0));
     }
-    report.note(&format!("{OBJECTS} ConfigMaps of 5 kB as JSON, without an API server. The package's settings, with a backup log. Worst of {ROUNDS} rounds."));
+    report.note(&format!("{OBJECTS} ConfigMaps of 5 kB as JSON, without an API server."));
+    report.note(&format!("The package's settings, with a backup log. Worst of {ROUNDS} rounds."));
     report.finish()
 }

@@ -8,7 +8,8 @@ use super::names::Name;
 /// The resources in which Kubernetes and its network plugins record their own state.
 const BOOKKEEPING: &str = "certificatesigningrequests csinodes csistoragecapacities ipaddresses leasecandidates nodes \
     podcertificaterequests ranges resourceslices storageversions volumeattachments etcdsnapshotfiles.k3s.cattle.io \
-    ciliumidentities.cilium.io ipamblocks.crd.projectcalico.org ipamhandles.crd.projectcalico.org blockaffinities.crd.projectcalico.org";
+    ciliumidentities.cilium.io ipamblocks.crd.projectcalico.org ipamhandles.crd.projectcalico.org \
+    blockaffinities.crd.projectcalico.org";
 
 /// Whether only a controller ever creates the object.
 pub fn is_bookkeeping(name: &Name) -> bool {

@@ -123,7 +123,8 @@ impl<'v> Past<'v> {
         }
         clauses.extend(self.versions.gaps().filter(|(_, next)| *next > after).map(|(last, next)| {
             format!(
-                "no backup log has the changes from {} to {} (revisions {last} to {next}), so objects from that time may be missing or outdated",
+                "no backup log has the changes from {} to {} (revisions {last} to {next}), so objects from that time may \
+                 be missing or outdated",
                 date(last),
                 date(next)
             )

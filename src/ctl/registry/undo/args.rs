@@ -14,8 +14,8 @@ use crate::terminal::Consent;
 #[argh(
     example = "sudo {command_name}\nsudo {command_name} -n shop --dry-run\nsudo {command_name} deployment shop/web --yes\n\
                sudo {command_name} release monitoring/grafana\nsudo {command_name} -n shop --at 2h",
-    note = "It writes to the store, not through the API server, and changes no object that exists. The files in volumes are not in a \
-            backup. After an interruption, run the same command again."
+    note = "It writes to the store, not through the API server, and changes no object that exists. The files in volumes are \
+            not in a backup. After an interruption, run the same command again."
 )]
 pub struct Undo {
     /// a resource, or `release` for Helm, then NAME or NAMESPACE/NAME

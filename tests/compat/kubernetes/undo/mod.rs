@@ -78,7 +78,9 @@ impl Cluster {
     }
 
     fn define_carts(&self, group: &str) {
-        let spec = json!({"group": format!("{group}.example.com"), "scope": "Namespaced", "names": {"plural": "carts", "kind": "Cart"}, "versions": [version("v1", true)]});
+        let names = json!({"plural": "carts", "kind": "Cart"});
+        let versions = [version("v1", true)];
+        let spec = json!({"group": format!("{group}.example.com"), "scope": "Namespaced", "names": names, "versions": versions});
         let name = format!("carts.{group}.example.com");
         self.plane
             .api()
@@ -95,7 +97,8 @@ impl Cluster {
         let api = self.plane.api();
         let group = format!("{release}.example.com/v1");
         let owned = |owner: Value| {
-            let reference = json!({"apiVersion": group, "kind": "Cart", "name": name(&owner), "uid": owner["metadata"]["uid"], "controller": true});
+            let uid = &owner["metadata"]["uid"];
+            let reference = json!({"apiVersion": group, "kind": "Cart", "name": name(&owner), "uid": uid, "controller": true});
             json!({"name": "owned", "ownerReferences": [reference]})
         };
         let carts = format!("/apis/{group}/namespaces/{release}/carts");
