@@ -67,7 +67,7 @@ use_default_cluster() {
     destroy_cluster
     create_node pi1
     load_bramble_image pi1
-    configuration=$(block kubernetes imageTag:)
+    configuration=$(block kubeadm imageTag:)
     kubeadm_init "$configuration"
     is_default_cluster=true
 }

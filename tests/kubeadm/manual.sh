@@ -26,7 +26,7 @@ follow() {
 
 # manual_setting NAME: prints a value of the manual's configuration for a stacked etcd.
 manual_setting() {
-    block kubernetes imageTag: | sed -n "s/^ *$1: //p"
+    block kubeadm imageTag: | sed -n "s/^ *$1: //p"
 }
 
 # Loads the archive under the name that `make dist` gives it for a Pi.
@@ -34,7 +34,7 @@ load_bramble_image() {
     local version
     version=$(sed -n '0,/^version = /s/^version = "\(.*\)"/\1/p' "$repo/Cargo.toml")
     on "$1" ln -sf /opt/run/bramble-image.tar "bramble-$version-aarch64-image.tar"
-    follow "$1" kubernetes 'images import'
+    follow "$1" kubeadm 'images import'
 }
 
 # edit_kubeadm_config SED_SCRIPT: makes the edit that the manual asks for in the ConfigMap.

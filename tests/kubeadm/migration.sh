@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # suite.sh defines the shared variables
-# The steps of docs/migration.md that are the same for one node and for three.
+# The steps of docs/kubeadm.md that are the same for one node and for three.
 
 # create_etcd_cluster NODE...: a cluster with kubeadm's default etcd, whose nodes also have Bramble's image.
 create_etcd_cluster() {
@@ -34,11 +34,11 @@ configure_etcd() {
 restore_for_etcd() {
     local image
     on "$1" cp /opt/run/etcdutl /root/etcdutl
-    follow "$1" migration /root/etcdutl \
+    follow "$1" kubeadm /root/etcdutl \
         "s|--name pi1|--name $1|; s|urls https://[^ ]*|urls https://$(address "$1"):2380|; s|--initial-cluster .*|--initial-cluster $2|"
-    image=$(follow "$1" migration 'config images list')
+    image=$(follow "$1" kubeadm 'config images list')
     set_image "$1" /root/etcd.yaml "$image"
-    follow "$1" migration 'mv /root/etcd.yaml'
+    follow "$1" kubeadm 'mv /root/etcd.yaml'
 }
 
 await_etcd() {

@@ -128,7 +128,7 @@ destroy_cluster
 create_node pi1
 insert_card
 load_bramble_image pi1
-kubeadm_init "$(block kubernetes imageTag:)"
+kubeadm_init "$(block kubeadm imageTag:)"
 for node in pi2 pi3; do
     create_node $node
     load_bramble_image $node

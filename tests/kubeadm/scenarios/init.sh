@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # suite.sh defines the shared variables
-# docs/kubernetes.md, "kubeadm with a stacked etcd".
+# docs/kubeadm.md, "Set up the image".
 
 use_default_cluster
 check "kubeadm init has started Bramble" runs_bramble pi1

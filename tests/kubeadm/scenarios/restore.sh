@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# docs/kubernetes.md, "Restore a snapshot". kubelet keeps running, and has seen revisions that the snapshot lacks.
+# docs/kubeadm.md, "Restore a snapshot". kubelet keeps running, and has seen revisions that the snapshot lacks.
 
 has_at_most_web_servers() {
     [ "$(on pi1 pgrep -c -f '^/busybox httpd')" -le "$1" ]
@@ -15,7 +15,7 @@ kubectl run too-late --image localhost/web:1
 await "the Pod answers" serves too-late
 last_revision=$(revision)
 
-follow pi1 kubernetes --bump-revision
+follow pi1 kubeadm --bump-revision
 await_api pi1
 check "the revision has not gone back" test "$(revision)" -gt "$last_revision"
 expect_objects "$before"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # suite.sh defines the shared variables
-# docs/kubernetes.md: a snapshot that is saved in the pod outlives the container.
+# docs/kubeadm.md: a snapshot that is saved in the pod outlives the container.
 
 has_replaced() {
     local pid
@@ -8,7 +8,7 @@ has_replaced() {
 
 use_default_cluster
 await "the store's probes pass" runs_image pi1 "$bramble_image"
-check "the manual's commands work in the pod" follow pi1 kubernetes 'exec etcd-pi1'
+check "the manual's commands work in the pod" follow pi1 kubeadm 'exec etcd-pi1'
 check "the pod has /tmp" kubectl -n kube-system exec etcd-pi1 -- etcdctl snapshot save /tmp/scratch.db
 
 killed=$(on pi1 pgrep -x etcd)

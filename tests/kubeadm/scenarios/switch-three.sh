@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # suite.sh defines the shared variables
-# docs/migration.md: three control plane nodes change from etcd to Bramble, and later back.
+# docs/kubeadm.md: three control plane nodes change from etcd to Bramble, and later back.
 
 # shellcheck source=tests/kubeadm/migration.sh
 . "$here/migration.sh"
@@ -38,7 +38,7 @@ before=$(objects)
 
 configure_etcd
 stop_everywhere kube-apiserver
-follow pi1 migration 'snapshot save /root/back.db'$'\n'
+follow pi1 kubeadm 'snapshot save /root/back.db'$'\n'
 stop_everywhere etcd
 cp "$(disk pi1)/root/back.db" "$(disk pi2)/root"
 cp "$(disk pi1)/root/back.db" "$(disk pi3)/root"

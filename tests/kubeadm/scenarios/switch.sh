@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # suite.sh defines the shared variables
-# docs/migration.md: one node changes from etcd to Bramble, and later back.
+# docs/kubeadm.md: one node changes from etcd to Bramble, and later back.
 
 # shellcheck source=tests/kubeadm/migration.sh
 . "$here/migration.sh"
@@ -20,7 +20,7 @@ create_objects on-bramble
 before=$(objects)
 
 configure_etcd
-follow pi1 migration 'back.db --data-dir /var/lib/etcd'$'\n'
+follow pi1 kubeadm 'back.db --data-dir /var/lib/etcd'$'\n'
 restore_for_etcd pi1 "pi1=https://$(address pi1):2380"
 await_etcd pi1
 expect_objects "$before"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # suite.sh defines the shared variables
-# docs/upgrades.md, "Upgrade kubeadm's stacked etcd": first Bramble's image, then Kubernetes. The old image is the same build under an earlier tag.
+# docs/kubeadm.md, "Upgrade": first Bramble's image, then Kubernetes. The old image is the same build under an earlier tag.
 
 old_tag=${bramble_tag%-bramble.*}-bramble.0.0.1
 
@@ -7,7 +7,7 @@ destroy_cluster
 create_node pi1 "$OLD_KUBERNETES_VERSION"
 load_bramble_image pi1
 on pi1 ctr -n k8s.io images tag "$bramble_image" "$bramble_repository/etcd:$old_tag"
-kubeadm_init "$(block kubernetes imageTag: | sed "s/$bramble_tag/$old_tag/")"
+kubeadm_init "$(block kubeadm imageTag: | sed "s/$bramble_tag/$old_tag/")"
 create_objects before-upgrade
 before=$(objects)
 

@@ -209,7 +209,7 @@ ranked() {
     mapfile -t order < <(sort -k1,1nr -k2,2nr "$box/log-ends" | cut -d' ' -f3)
 }
 
-# Follows "Without ssh" in docs/migration.md.
+# Follows "Without ssh" in docs/k3s-servers.md.
 scenario_servers_by_hand() {
     local board order
     set_up_servers etcd36 no-apiserver
@@ -249,7 +249,7 @@ check_survivors() {
     check_servers "$1"
 }
 
-# Follows "A board dies meanwhile" in docs/migration.md. pi3 then returns only so that the next row can be tested.
+# Follows "A board dies meanwhile" in docs/k3s-servers.md. pi3 then returns only so that the next row can be tested.
 scenario_servers_dead_board() {
     local releasing
     set_up_servers etcd36 no-apiserver
