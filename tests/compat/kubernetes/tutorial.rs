@@ -72,6 +72,9 @@ fn soak_tutorial_works_as_written() {
     let steps = steps(include_str!("../../../docs/tutorial.md"));
     assert!(steps.len() >= 10, "{steps:?}");
     for (command, expected) in steps {
+        // This store is open. The lab runs the page with `sudo`, on a closed one.
+        let command = command.replace("sudo ", "");
+        let command = command.as_str();
         let mut last = String::new();
         until(command, || {
             let output = terminal.run(command);
