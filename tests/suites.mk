@@ -66,6 +66,10 @@ test-switch: SCENARIOS = from-etcd servers-etcd37
 test-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube) ## Switch one k3s server from etcd to Bramble, and three there and back; needs root
 	$(SWITCH_SUITE)
 
+test-manual: SCENARIOS = manual
+test-manual: switch-package oracle $(if $(KUBE_BIN),,oracle-kube) ## Run the code blocks of the README and the manual's first pages; needs root
+	$(SWITCH_SUITE)
+
 # Long suites, by their gate. `make release-check` runs these whole,
 RELEASE_SUITES := clients guards lab new-card switch kube
 # it or CI runs a part of these,

@@ -4,13 +4,13 @@
 #
 # For the kill-* scenarios, the package's binary must be linked dynamically, so that a preloaded library can kill it at each step.
 # For those that lose cards, RELEASED_DEB names the last release's package, and WEED the program of SeaweedFS.
-# ETCD_BIN names the directory of etcd, etcd35, etcd36, etcdctl, etcdutl and kine, and KUBE_BIN that of kube-apiserver and kubectl.
+# ETCD_BIN names the directory of etcd, etcd35, etcd36, etcdctl, etcdutl and kine, and KUBE_BIN that of Kubernetes's programs.
 set -Eeuo pipefail
 
 here=$(dirname "$(realpath "$0")")
 etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
 kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
-all=(quick-start checklist sqlite from-etcd etcd fresh bloated refusals rollback-sqlite rollback-etcd
+all=(manual quick-start checklist sqlite from-etcd etcd fresh bloated refusals rollback-sqlite rollback-etcd
     kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd
     servers-etcd35 servers-etcd36 servers-etcd37 servers-failures servers-power-cuts servers-by-hand servers-dead-board)
 losses=(only-card one-card-of-three all-cards)
@@ -30,6 +30,8 @@ losses=(only-card one-card-of-three all-cards)
 . "$here/tasks/servers.sh"
 # shellcheck source=tests/lab/tasks/cards.sh
 . "$here/tasks/cards.sh"
+# shellcheck source=tests/lab/tasks/manual.sh
+. "$here/tasks/manual.sh"
 
 # One certificate serves the embedded etcd, its clients and kube-apiserver.
 create_pki() (
@@ -45,9 +47,11 @@ create_pki() (
 scenarios=("${@:2}")
 ((${#scenarios[@]})) || scenarios=("${all[@]}")
 oracles=(etcd etcdctl etcdutl)
+kubernetes=(kube-apiserver kubectl)
 for scenario in "${scenarios[@]}"; do
     [[ " ${all[*]} ${losses[*]} " == *" $scenario "* ]] || fail "unknown scenario: $scenario"
     case $scenario in
+    manual) kubernetes+=(kube-controller-manager kube-scheduler) ;;
     from-etcd | servers-etcd37) ;;
     *-card*)
         [ -f "${RELEASED_DEB:-}" ] || fail "$scenario needs the last release's package: set RELEASED_DEB"
@@ -59,7 +63,7 @@ for scenario in "${scenarios[@]}"; do
     esac
 done
 ((EUID == 0)) || fail "this suite needs root"
-for tool in mmdebstrap systemd-nspawn jq openssl cc "${oracles[@]/#/$etcd_bin/}" "$kube_bin"/{kube-apiserver,kubectl}; do
+for tool in mmdebstrap systemd-nspawn jq openssl cc curl "${oracles[@]/#/$etcd_bin/}" "${kubernetes[@]/#/$kube_bin/}"; do
     command -v "$tool" >/dev/null || fail "this suite needs $tool"
 done
 isolate "$@"

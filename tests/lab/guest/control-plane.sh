@@ -3,6 +3,7 @@
 #
 # Files in /etc/lab change its behaviour:
 #   no-apiserver  runs only the datastore, which makes a start fast
+#   controllers   also runs kube-controller-manager and kube-scheduler
 #   exit          exits at once if the datastore is external
 #   unready       serves, but never reports that it is ready, if the datastore is external
 #   no-reset      exits with 0 before --cluster-reset has finished
@@ -150,6 +151,21 @@ start_apiserver() {
     done
 }
 
+start_controllers() {
+    local program
+    cat >/run/k3s/kubeconfig <<END
+{"apiVersion": "v1", "kind": "Config", "current-context": "lab", "users": [{"name": "admin", "user": {"token": "admin"}}],
+"clusters": [{"name": "lab", "cluster": {"server": "https://127.0.0.1:6443", "certificate-authority": "$pki/ca.crt"}}],
+"contexts": [{"name": "lab", "context": {"cluster": "lab", "user": "admin"}}]}
+END
+    for program in kube-controller-manager kube-scheduler; do
+        env -u NOTIFY_SOCKET /lab/kube/$program --kubeconfig=/run/k3s/kubeconfig --leader-elect=false --secure-port=0 &
+    done
+    until kubectl get serviceaccount/default configmap/kube-root-ca.crt &>/dev/null; do
+        sleep 0.5
+    done
+}
+
 # Runs between the bootstrap and the report of readiness.
 start_kubernetes() {
     if [ -e /etc/lab/no-apiserver ]; then
@@ -158,6 +174,7 @@ start_kubernetes() {
     else
         start_apiserver
         register_node
+        [ ! -e /etc/lab/controllers ] || start_controllers
     fi
     datastore put "/registry/lab/$HOSTNAME" "$EPOCHREALTIME"
     [[ ! -e /etc/lab/unready || $(</run/k3s/datastore) != external ]] || sleep infinity

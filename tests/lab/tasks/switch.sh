@@ -135,6 +135,14 @@ check_left() {
     [ "$(as_root pi1 systemctl is-active bramble || true)" = inactive ] || fail "Bramble should stay off"
 }
 
+# Gives pi1 the directory `dist`, as `make dist` writes it.
+copy_release() {
+    on pi1 "mkdir dist; cd dist
+        cp /lab/current.deb \$(dpkg-deb --showformat='bramble_\${Version}_\${Architecture}.deb' -W /lab/current.deb)
+        sha256sum *.deb >SHA256SUMS"
+    "$here/../../package/fill-installer.sh" >"$box/pi1/home/pi/dist/install.sh"
+}
+
 # The script of .github/workflows/k3s.yml.
 scenario_quick_start() {
     local order
@@ -142,11 +150,9 @@ scenario_quick_start() {
         flash pi1
         rm -f "$box/state/usb.disk"
         mount_disk pi1 usb
-        "$here/../../package/fill-installer.sh" >"$box/pi1/home/pi/install.sh"
-        on pi1 "cp /lab/current.deb \$(dpkg-deb --showformat='bramble_\${Version}_\${Architecture}.deb' -W /lab/current.deb)
-            sha256sum *.deb >SHA256SUMS"
-        on pi1 "NO_KUBELET=1 /lab/guest/quick-start.sh . $order sudo k3s install"
-        fails pi1 "/lab/guest/quick-start.sh . $order sudo k3s install" 'already has k3s or Bramble'
+        copy_release
+        on pi1 "NO_KUBELET=1 /lab/guest/quick-start.sh dist $order sudo k3s install"
+        fails pi1 "/lab/guest/quick-start.sh dist $order sudo k3s install" 'already has k3s or Bramble'
     done
 }
 

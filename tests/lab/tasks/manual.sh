@@ -1,0 +1,296 @@
+# shellcheck shell=bash disable=SC2154 # switch.sh sources the files that share these variables
+# Runs the code blocks of the manual's first pages, in their order, as the user pi on a terminal. docs/internals/testing.md
+# describes the kinds of blocks.
+
+MARKER='^<!-- not run: (.+) -->$'
+# A question in a console block, and its answer.
+QUESTION='^(.*\? \[.*\]) (.+)$'
+# No scenario decrypts, so its secret key is not kept.
+AGE_RECIPIENT=age1vf89wgqj746e8xnkwrsrhqf8wwfr5uj86552csv2v367vjfjr4sqal0er8
+blocks_run=0
+blocks_marked=0
+# A sed script that adapts the example values of the current section.
+adaptation=
+# The shell that runs the current section's commands.
+shell='bash'
+
+# A new card with the release's files, and with the USB disk plugged in but not mounted.
+flash_for_manual() {
+    local root=$box/pi1
+    flash pi1
+    copy_release
+    plug pi1 usb
+    as_root pi1 cp -a /disks/usb /dev/sda1
+    install -D /dev/null "$root/etc/lab/controllers"
+    # As with k3s, only root can use kubectl.
+    install /dev/stdin "$root/usr/local/bin/kubectl" <<'END'
+#!/bin/sh
+cat /etc/rancher/k3s/k3s.yaml >/dev/null && exec k3s kubectl "$@"
+END
+    # The board has no route out.
+    install /dev/stdin "$root/usr/local/bin/curl" <<'END'
+#!/bin/sh
+case $* in
+*https://get.k3s.io) echo 'sudo -E k3s install "$@"' ;;
+*https://monitor.example/*) ;;
+*) exit 6 ;;
+esac
+END
+}
+
+# configure_k3s LINE
+configure_k3s() {
+    install -D -m 600 /dev/stdin "$box/pi1/etc/rancher/k3s/config.yaml" <<<"$1"
+}
+
+# Makes the section's `--at AGE` mean the present moment, because the board is younger than the examples' ages.
+use_present_moment() {
+    sleep 2
+    adaptation="s/--at [0-9]*m/--at $(date -u +%FT%TZ)/"
+    sleep 2
+}
+
+# save_object NAME: creates a ConfigMap, and waits until the backup log has it.
+save_object() {
+    kubectl create configmap "$1"
+    until_true "the backups have $1" as_root pi1 bramble registry get configmap "default/$1" --backup /mnt/usb
+}
+
+# Creates and deletes the objects of the example for `undo`.
+make_mistakes() {
+    kubectl create -f /lab/guest/mistakes.yaml
+    kubectl -n shop wait --for='jsonpath={.status.phase}=Bound' pvc/data
+    kubectl -n monitoring label --overwrite secrets -l name=grafana status=uninstalling
+    kubectl -n monitoring delete configmaps,secrets -l name=grafana
+    kubectl delete namespace shop
+}
+
+# prepare_section PAGE#HEADING: brings about the situation that the section describes.
+prepare_section() {
+    adaptation=
+    shell='bash'
+    case $1 in
+    'quick-start#If the card dies')
+        save_object before-new-card
+        flash_for_manual
+        install_package pi1
+        mount_disk pi1 usb
+        ;;
+    'status#A store in memory')
+        flash laptop
+        echo "$(address pi1) pi1" >>"$box/laptop/etc/hosts"
+        ;;
+    'recovery#Restore a board')
+        save_object before-damage
+        as_root pi1 sh -c 'systemctl stop k3s bramble; shred -n 1 /var/lib/bramble/member/snap/db /var/lib/bramble/member/wal/*'
+        ;;
+    'recovery#Undo a mistake') make_mistakes ;;
+    'recovery#Protect the files in volumes')
+        shell='sudo bash'
+        kubectl patch pv shop -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'
+        ;;
+    'recovery#Revert an edit')
+        shell='sudo bash'
+        save_object before-edit
+        use_present_moment
+        kubectl -n shop set image deployment/web web=typo
+        ;;
+    'recovery#Rewind the whole store')
+        save_object before-moment
+        use_present_moment
+        save_object after-moment
+        ;;
+    'backups#Encryption') adaptation="s/age1[.]*/$AGE_RECIPIENT/" ;;
+    'backups#Check the backups')
+        # This keeps a change unsaved.
+        on pi1 'echo ETCD_BACKUP_LOG_INTERVAL=59s | sudo tee -a /etc/default/bramble; sudo systemctl restart bramble; sudo bramble backup'
+        kubectl create configmap unsaved
+        ;;
+    'backups#Restore at startup') on pi1 'sudo bramble backup --no-encryption' ;;
+    esac
+}
+
+# check_section PAGE#HEADING: takes the steps that the section gives in prose, and checks what it promises.
+check_section() {
+    case $1 in
+    'README#Three commands') check_uses external ;;
+    'quick-start#2. Switch k3s')
+        fails pi1 'bramble status' sudo
+        [ "$(wc -l <"$box/output")" = 1 ] || fail "a missing sudo should be one line"
+        on pi1 'systemctl show bramble --property=Environment'
+        said ETCD_RELAXED_PREFIXES
+        ;;
+    'quick-start#If the card dies')
+        follow_installer pi1
+        kubectl get configmap before-new-card
+        ;;
+    'recovery#Restore a board')
+        on pi1 'sudo systemctl restart k3s'
+        kubectl get configmap before-damage
+        ;;
+    'recovery#Protect the files in volumes') kubectl get pv shop | grep Retain ;;
+    'recovery#Revert an edit') kubectl -n shop get deployment web -o wide | grep nginx ;;
+    'recovery#Rewind the whole store')
+        on pi1 'sudo systemctl restart k3s'
+        kubectl get configmap before-moment
+        fails pi1 'sudo kubectl get configmap after-moment' NotFound
+        ;;
+    'backups#Restore at startup')
+        on pi1 'sudo systemctl stop bramble; sudo rm -r /var/lib/bramble/member; sudo systemctl start bramble
+            sudo bramble registry get configmap default/before-moment'
+        ;;
+    esac
+}
+
+# type_command COMMAND_LINE [ANSWER...]: the default answer is yes. A line that logs in to the board runs on the laptop.
+type_command() {
+    local host=pi1
+    local answers=${*:2}
+    [[ $1 != ssh\ * ]] || host=laptop
+    sed "$adaptation" <<<"$1" | tee "$box/$host/home/pi/line" | sed "s/^/$host\$ /"
+    # The transcript omits the ssh line, and the echo of the answers.
+    attempt $host "printf '%s\n' ${answers:-y} | ssh -qtt localhost 'stty cols 100; $shell -eo pipefail line'" | sed -E '1d; /^ +[a-z]\r$/d' ||
+        fail "this should succeed: $1"
+}
+
+# Joins the lines, which a terminal may have wrapped, and masks colours and the words with digits, which vary between runs.
+normalise() {
+    sed -E 's/\x1b\[[0-9;]*[mK]//g; s/[^[:space:]]*[0-9][^[:space:]]*/N/g' | tr -s '[:space:]' ' '
+}
+
+# run_example COMMAND_LINE [OUTPUT_LINE...]: the output must have those lines in order. `...` stands for any text.
+run_example() {
+    local answers=() parts=()
+    local line part rest
+    for line in "${@:2}"; do
+        if [[ $line =~ $QUESTION ]]; then
+            line=${BASH_REMATCH[1]}
+            answers+=("${BASH_REMATCH[2]}")
+        fi
+        mapfile -t -O "${#parts[@]}" parts <<<"${line//.../$'\n'}"
+    done
+    type_command "$1" "${answers[@]}"
+    rest=$(normalise <"$box/output")
+    for part in "${parts[@]}"; do
+        read -r line <<<"$(normalise <<<"$part")"
+        [[ $rest == *"$line"* ]] || fail "\`$1\` should print: $part"
+        rest=${rest#*"$line"}
+    done
+    # The scheduler answers before a reader has typed the next command.
+    [[ $1 != *'kubectl run'* ]] || until_true "the Pod has an Event" as_root pi1 sh -c 'kubectl get events | grep pod/'
+}
+
+# run_console LINE...
+run_console() {
+    local example=("${1#\$ }")
+    local line
+    for line in "${@:2}"; do
+        if [[ $line == '$ '* ]]; then
+            run_example "${example[@]}"
+            example=()
+        fi
+        example+=("${line#\$ }")
+    done
+    run_example "${example[@]}"
+}
+
+# run_block LANGUAGE LINE...
+run_block() {
+    local line user command
+    case $1 in
+    console) run_console "${@:2}" ;;
+    sh)
+        for line in "${@:2}"; do
+            type_command "$line"
+        done
+        ;;
+    crontab)
+        for line in "${@:2}"; do
+            read -r _ _ _ _ _ user command <<<"$line"
+            on pi1 "sudo -u $user sh -c ${command@Q}"
+            [ ! -s "$box/output" ] || fail "cron should have nothing to mail"
+        done
+        ;;
+    dotenv)
+        printf '%s\n' "${@:2}" >>"$box/pi1/etc/default/bramble"
+        on pi1 'sudo systemctl restart bramble'
+        fails pi1 'sudo journalctl -u bramble --grep="unrecognized environment variable"' 'No entries'
+        ;;
+    *) fail "cannot run a block of the kind '$1': put <!-- not run: REASON --> on the line before it" ;;
+    esac
+}
+
+# follow_page FILE: the path starts at the repository's root.
+follow_page() {
+    local lines line page
+    local block=() previous='' reason='' section=''
+    page=$(basename "$1" .md)
+    mapfile -t lines < <(sed 's/^ *//' "$here/../../$1")
+    for line in "${lines[@]}"; do
+        if ((${#block[@]})) && [ "$line" != '```' ]; then
+            block+=("$line")
+        elif ((${#block[@]})); then
+            if [ -n "$reason" ]; then
+                echo "# not run: $reason"
+                ((++blocks_marked))
+            else
+                run_block "${block[@]}"
+                ((++blocks_run))
+            fi
+            block=()
+        elif [[ $line == '```'* ]]; then
+            block=("${line:3}")
+            reason=$(sed -En "s/$MARKER/\1/p" <<<"$previous")
+        elif [[ $line == '#'* ]]; then
+            check_section "$section"
+            section=$page#${line#* }
+            echo "--- $section" | tee -a "$box/sections"
+            prepare_section "$section"
+        fi
+        previous=$line
+    done
+    check_section "$section"
+}
+
+# The status prints each loopback address that these pages give, and a browser gets the page there, also from `/`.
+check_page_address() {
+    local urls url target
+    urls=$(grep -Eoh 'http://127[0-9.:/a-z]*' "$here"/../../docs/{status,k3s}.md | sort -u)
+    on pi1 'sudo bramble status'
+    for url in $urls; do
+        said "^page +$url"
+        for target in "$url" "${url%status}"; do
+            [[ $(ip netns exec pi1 curl --noproxy '*' -fsSL -H 'Accept: text/html' "$target") == *'<html'* ]] ||
+                fail "$target should show the status page"
+        done
+    done
+}
+
+# A renamed heading must not silently lose its checks.
+check_sections_exist() {
+    ! sed -n "s/^    '\([^']*\)').*/--- \1/p" "${BASH_SOURCE[0]}" | grep -vxFf "$box/sections" || fail "the manual should have those sections"
+}
+
+# The README meets a running k3s, and the quick start a new card. Neither needs kine.
+scenario_manual() {
+    local page
+    : >"$box/expected"
+    rm -f "$box/state/usb.disk"
+    flash_for_manual
+    mount_disk pi1 usb
+    configure_k3s 'cluster-init: true'
+    on pi1 'sudo k3s install'
+    write_key
+    follow_page README.md
+
+    on pi1 'sudo systemctl stop k3s bramble; sudo rm -r /mnt/usb/bramble; sync /mnt/usb'
+    flash_for_manual
+    # This is Kubernetes's default. The stand-in would compact every 5 s.
+    configure_k3s 'kube-apiserver-arg: [etcd-compaction-interval=5m]'
+    for page in quick-start tutorial status recovery backups; do
+        follow_page "docs/$page.md"
+    done
+    check_sections_exist
+    check_page_address
+    echo "ok: $blocks_run blocks have run, and $blocks_marked are marked"
+}
