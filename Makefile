@@ -29,7 +29,7 @@ check: tidy ## Check formatting, the module map, lints and documentation
 	$(CARGO) clippy --locked --workspace --all-targets -- $(DENY_WARNINGS)
 	RUSTDOCFLAGS="$(DENY_WARNINGS) --cfg internal_docs" $(CARGO) doc --locked --lib --examples --no-deps --document-private-items
 
-tidy: toolchain ## Check the module map and the mutation guards' quotations, in seconds
+tidy: toolchain ## Check the module map, the links and the mutation guards' quotations, in seconds
 	$(TEST) --quiet --package tidy
 
 # Many tests mostly wait, so more of them run at once than a small machine has cores.
