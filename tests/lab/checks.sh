@@ -44,6 +44,11 @@ reports() {
     as_root "$1" bramble status -w json | jq -r ".findings[] | select(.id == \"$2\") | .command" >"$box/output" || true
 }
 
+# notes BOARD FINDING
+notes() {
+    until_true "$1 notes $2" status_is "$1" "any(.findings[]; .id == \"$2\" and .severity == \"note\")"
+}
+
 # Every member is healthy, is a voter of the same cluster, and holds the objects itself.
 check_healthy() {
     local board

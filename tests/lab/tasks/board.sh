@@ -102,7 +102,7 @@ task_refill() {
     until_true "the default backups have k3s's token" backup_has_token pi1 /var/lib/bramble-backups
     cut_power pi1
     switch_on pi1
-    reports pi1 power-cut
+    notes pi1 power-cut
     mount_disk pi1 usb
     refused pi1 'sudo bramble restore /mnt/usb --yes' '362 keys'
     said "$keys keys"
@@ -156,7 +156,7 @@ task_old_ssd() {
     check_token pi1
     install_k3s pi1
     # The store was not shut down cleanly.
-    reports pi1 power-cut
+    notes pi1 power-cut
     reboot_board pi1
     check_data
     check_backs_up pi1 /mnt/usb/bramble

@@ -167,7 +167,7 @@ replace_card() {
 task_k3s_new_card() {
     replace_card
     on pi1 'sudo bramble restore /mnt/usb --no-files --dry-run'
-    said 'settings from .switch --tls'
+    said 'settings of .k3s switch --tls'
     rehearsed pi1 'sudo bramble restore /mnt/usb --yes'
     reinstall_k3s pi1
     has_file pi1 /etc/rancher/k3s/config.yaml 'kube-scheduler-arg: [v=2]'
