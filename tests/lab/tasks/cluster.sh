@@ -225,7 +225,7 @@ task_remove_add() {
     check_healthy
 }
 
-# "The way back" of docs/migration.md, to one etcd member without TLS.
+# "The way back to etcd" of docs/migration.md, to one etcd member without TLS.
 task_leave() {
     local board
     for board in "${members[@]}"; do
