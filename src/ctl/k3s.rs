@@ -139,7 +139,7 @@ struct Status {}
     subcommand,
     name = "step",
     example = "sudo {command_name} prepare bramble-cluster/pi1",
-    note = "A board cannot check the others: follow \"Without ssh\" in the manual's migration.md."
+    note = "A board cannot check the others: follow \"Without ssh\" in the manual's k3s-servers.md."
 )]
 struct Step {
     /// prepare, hold, convert, retire, install, start, finish; pause, drain, restore, release, join, clean; revert or resume

@@ -159,7 +159,7 @@ pub const UNFINISHED: &str = "A change of the k3s servers' datastore has not fin
 
 /// The remedy for an owner who cannot reach all boards.
 pub const IF_LOST: &str =
-    "If a board or its card is lost, see \"A board dies meanwhile\" in /usr/share/doc/bramble/docs/migration.md";
+    "If a board or its card is lost, see \"A board dies meanwhile\" in /usr/share/doc/bramble/docs/k3s-servers.md";
 
 /// Stops k3s, and keeps it from starting, also after a reboot.
 pub fn hold() -> Result<()> {

@@ -31,7 +31,7 @@ pub fn run(name: &str, argument: Option<&str>, timeout: Duration, invocation: &I
 
 fn take_by_hand(name: &str, argument: Option<&str>, timeout: Duration, operation: &Operation) -> Result<()> {
     let record = inspect::record()?;
-    let remedy = "See \"Without ssh\" in /usr/share/doc/bramble/docs/migration.md";
+    let remedy = "See \"Without ssh\" in /usr/share/doc/bramble/docs/k3s-servers.md";
     let unknown = || misuse("unknown step, or wrong argument").remedy(remedy);
     let step = match (name, argument) {
         ("prepare", Some(dir)) => {

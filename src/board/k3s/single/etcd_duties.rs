@@ -16,7 +16,7 @@ const FINALIZER: &str = "wrangler.cattle.io/managed-etcd-controller";
 pub fn assume(settings: &Settings) -> Result<()> {
     if let Err(why) = remove_finalizers(settings) {
         println_escaped!(
-            "Warning: cannot remove etcd's finalizers: {why}. See \"After an embedded etcd\" in the manual's migration.md."
+            "Warning: cannot remove etcd's finalizers: {why}. See \"After an embedded etcd\" in the manual's k3s.md."
         );
     }
     take_over_snapshots(settings)

@@ -82,14 +82,14 @@ pub enum Leave {
     Finish,
 }
 
-/// A refusal that names `section` of the manual's migration page.
-pub fn refusal(cause: &str, section: &str) -> CommandError {
-    failure(cause).remedy(format!("See \"{section}\" in /usr/share/doc/bramble/docs/migration.md"))
+/// A refusal that names `section` of the manual's `page`.
+pub fn refusal(cause: &str, page: &str, section: &str) -> CommandError {
+    failure(cause).remedy(format!("See \"{section}\" in /usr/share/doc/bramble/docs/{page}"))
 }
 
 /// A refusal whose remedy is in the manual's table of refusals.
 pub fn refused(cause: &str) -> CommandError {
-    refusal(cause, REFUSALS)
+    refusal(cause, "k3s.md", REFUSALS)
 }
 
 /// Refuses an embedded etcd with several members, and names the command that switches them all.
@@ -161,7 +161,9 @@ fn check_is_supported(facts: &K3sFacts, state: State) -> Result<()> {
         (Role::OtherUnit(name), ..) => {
             refused(&format!("k3s's server runs as {name}, and this command controls only k3s.service"))
         }
-        (_, external @ Datastore::External(_), _) => refusal(&format!("k3s uses {}", external.name()), "Other datastores"),
+        (_, external @ Datastore::External(_), _) => {
+            refusal(&format!("k3s uses {}", external.name()), "migration.md", "Other datastores")
+        }
         _ if state == State::NotSwitched && facts.has_separate_wal => refused(state::SEPARATE_WAL),
         // Another etcd may have that address, and Bramble's store would then lack the data.
         (_, Datastore::Bramble, _) if !is_known => refused("k3s is set to Bramble's address, but bramble.service is not running"),
@@ -315,7 +317,7 @@ mod tests {
                         choice == Some(Choice::Fresh) && facts.store.kind != StoreKind::Shared && !facts.runs_on_store()
                     }
                     Ok(Switch::Ask) => can_ask,
-                    Err(error) => !can_convert && error.to_string().contains("migration.md"),
+                    Err(error) => !can_convert && error.to_string().contains("bramble/docs/"),
                 };
                 assert!(is_right, "{choice:?}, {facts:?}");
             }
@@ -345,8 +347,13 @@ mod tests {
 
     #[test]
     fn manual_has_the_sections_that_refusals_name() {
-        let page = include_str!("../../../../docs/migration.md");
-        for section in [REFUSALS, "k3s with several servers", "Other datastores"] {
+        for (page, section) in [
+            (include_str!("../../../../docs/k3s.md"), REFUSALS),
+            (include_str!("../../../../docs/k3s.md"), "After an embedded etcd"),
+            (include_str!("../../../../docs/k3s-servers.md"), "Without ssh"),
+            (include_str!("../../../../docs/k3s-servers.md"), "A board dies meanwhile"),
+            (include_str!("../../../../docs/migration.md"), "Other datastores"),
+        ] {
             assert!(page.contains(&format!("# {section}\n")), "{section}");
         }
     }
