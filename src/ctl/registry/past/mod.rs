@@ -20,7 +20,7 @@ use super::fields::text;
 use super::names::{NAMESPACES, Name, system_namespace};
 use super::replay::Until;
 use super::source::{Keys, Source, Write};
-use crate::backup::{At, Chain, OpenError, format_time};
+use crate::backup::{At, Chain, OpenError, Origin, format_time};
 use crate::ctl::Exit;
 use crate::ctl::snapshot::print_warnings;
 use crate::error::Fault;
@@ -158,13 +158,19 @@ impl<'v> Past<'v> {
 
     fn add_chain(&mut self, chain: &Chain, backups: &Backups) -> Result<(), OpenError> {
         let options = backups.named.options(self.view.identities().expect("listing the backups has read them"));
-        let scanned = with_progress(|progress| {
+        let mut scanned = with_progress(|progress| {
             chain.scan(&backups.timeline.destination, options, progress, &mut |revision, row, is_current| {
                 let successor = if is_current { Successor::Known } else { Successor::Unknown };
                 self.add(row.key, revision.main, row.create_revision, row.value, successor)
             })
         })?;
         print_warnings(&scanned.warnings);
+        // The revisions that a restore has skipped hide no write.
+        if let Some(Origin::Restored { from, to }) = chain.lineage.as_ref().map(|lineage| &lineage.origin)
+            && scanned.spans[0].contains(to)
+        {
+            scanned.spans[0] = *from.min(scanned.spans[0].start())..=*scanned.spans[0].end();
+        }
         self.versions.end_pass(&scanned.spans);
         for state in chain.states() {
             if let Some(time) = state.time {
