@@ -54,7 +54,7 @@ pub struct Admission<'a, 'c> {
     wanted: &'a BTreeMap<&'c Name, &'a Deletion<'c>>,
     /// The objects of the mistake that have returned already.
     returned: BTreeSet<&'c Name>,
-    resources: BTreeSet<&'c str>,
+    resources: Vec<&'c str>,
     /// The Service that has each address, or is about to get it.
     holders: BTreeMap<Address, &'c Name>,
     formats: Formats,
@@ -69,7 +69,8 @@ impl<'a, 'c> Admission<'a, 'c> {
         for (name, put) in cluster.past.versions.existing("services") {
             holders.extend(addresses::of_service(&cluster.object(name, put)).into_iter().map(|address| (address, name)));
         }
-        let resources = cluster.past.versions.names().map(|name| name.resource.as_str()).collect();
+        let mut resources = Vec::from_iter(cluster.past.versions.names().map(|name| name.resource.as_str()));
+        resources.dedup();
         Admission {
             cluster,
             wanted,

@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use salsa20::XSalsa20;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::super::fields::{items, text};
 use super::super::names;
@@ -96,7 +96,13 @@ fn to_json(node: Node) -> Value {
     match node {
         Node::Text(text) => text.into(),
         Node::List(nodes) => nodes.into_iter().map(to_json).collect(),
-        Node::Map(entries) => entries.into_iter().map(|entry| (entry.key, to_json(entry.value))).collect(),
+        Node::Map(entries) => {
+            let mut object = Map::new();
+            for entry in entries {
+                object.insert(entry.key, to_json(entry.value));
+            }
+            object.into()
+        }
         Node::Null | Node::Bool(_) | Node::Integer(_) | Node::Float => Value::Null,
     }
 }

@@ -54,7 +54,8 @@ impl Mistake {
             members.extend(others.extract_if(.., |at| is_part(&deletions[*at])));
             examined += 1;
         }
-        BTreeSet::from_iter(members).into_iter().map(|at| &deletions[at]).collect()
+        members.sort_unstable();
+        members.into_iter().map(|at| &deletions[at]).collect()
     }
 }
 

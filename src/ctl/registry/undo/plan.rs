@@ -86,10 +86,12 @@ impl<'c> UndoPlan<'c> {
             }
         }
         let definitions = members.iter().filter(|member| member.name.resource == DEFINITIONS);
-        let defined = BTreeSet::from_iter(definitions.map(|member| member.name.name.as_str()));
+        let defined = Vec::from_iter(definitions.map(|member| member.name.name.as_str()));
         plan.awaits_discovery =
-            candidates.iter().any(|(name, candidate)| has_owner(candidate) && defined.contains(name.resource.as_str()));
-        for (place, name) in BTreeSet::from_iter(places(&candidates).into_iter().map(|(name, place)| (place, name))) {
+            candidates.iter().any(|(name, candidate)| has_owner(candidate) && defined.contains(&name.resource.as_str()));
+        let mut order = Vec::from_iter(places(&candidates).into_iter().map(|(name, place)| (place, name)));
+        order.sort_unstable();
+        for (place, name) in order {
             plan.steps.extend(candidates.remove(name).map(|candidate| Step { name, stage: place.stage, candidate }));
         }
         plan.add_allocations(cluster);
