@@ -248,7 +248,7 @@ impl Files {
         renamed.extend(self.outdated.iter().map(|dir| dir.display().to_string()));
         let lists = [
             ("Putting back".to_owned(), returning),
-            (format!("Keeping the present ones as *.{KEPT_EXTENSION}N"), renamed),
+            (format!("Keeping what is in the way as *.{KEPT_EXTENSION}N"), renamed),
             (format!("Saving for you to put back, below {OTHER_FILES}"), paths(|action| matches!(action, FileAction::Extract))),
         ];
         let sentences = Vec::from_iter(

@@ -73,7 +73,9 @@ impl Candidate {
     pub fn describe(&self, present: &Present) -> Plan {
         let fate = match present {
             Present::Missing | Present::Salvaged(_) => "",
-            Present::Intact(_) => ". It will be moved aside, and restoring that directory takes you back.",
+            Present::Intact(contents) if contents.keys > 0 => {
+                ". It will be moved aside, and restoring that directory takes you back."
+            }
             _ => ". It will be moved aside, not deleted.",
         };
         let mut plan = Plan::new(describe_present(present) + fate);

@@ -15,6 +15,8 @@ pub fn age(time: Option<SystemTime>) -> String {
     let Some(time) = time else { return "of unknown age".into() };
     let age = match crate::host::system_time().duration_since(time) {
         Ok(age) => format!("{} ago", span_with_min_count(age, 2)),
+        // The time in the name of a piece is rounded up.
+        Err(ahead) if ahead.duration().as_secs() == 0 => "just now".into(),
         Err(_) => "in the future, so a clock is wrong".into(),
     };
     format!("taken {} ({age})", format_time(time))

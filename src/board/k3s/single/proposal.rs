@@ -144,11 +144,7 @@ impl Proposal {
             return Some("To take a setting back, repeat this with the opposite flag, such as --no-low-wear.".to_owned());
         }
         let is_single = node.facts.store.kind != StoreKind::Shared;
-        let target = if self.step.source().is_some_and(|own| matches!(own, Own::Etcd(_))) {
-            "leave for SQLite"
-        } else {
-            "go back to SQLite"
-        };
+        let target = if matches!(self.step.source(), Some(Own::Sqlite(_))) { "go back to SQLite" } else { "leave for SQLite" };
         is_single.then(|| format!("To {target}: {}", Direction::Leave.line()))
     }
 
