@@ -4,6 +4,7 @@ mod append;
 mod corruption;
 mod covered;
 mod edge_cases;
+mod fill;
 mod fold;
 mod model;
 mod page_loss;
