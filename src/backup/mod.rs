@@ -31,6 +31,7 @@ mod changes;
 mod checksum;
 mod destination;
 mod directory;
+mod early;
 mod encoder;
 mod encryption;
 mod export;

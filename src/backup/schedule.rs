@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use super::attempt::BackupJob;
 use super::changes::Link;
 use super::destination::Destination;
+use super::directory::Reserve;
+use super::early::{Backlog, EarlyBackup};
 use super::request::{POLL_INTERVAL, Requests};
 use super::stream::STALL_TIMEOUT;
 use super::watchdog::Watchdog;
@@ -53,6 +55,7 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, F
         watchdog,
         link: link.clone(),
         has_log: settings.log_interval.is_some(),
+        reserve: Reserve::new(&config.dirs().wal, true),
         early_refilled_at: Instant::now(),
         requests: Requests::new(&config.dirs().member),
         is_requested: false,
@@ -68,6 +71,8 @@ struct Schedule {
     watchdog: Watchdog,
     link: Link,
     has_log: bool,
+    /// The space that the WAL must leave free while an early backup waits.
+    reserve: Reserve,
     /// When a whole burst of early backups is allowed again.
     early_refilled_at: Instant,
     requests: Requests,
@@ -82,13 +87,15 @@ impl Schedule {
         let mut delay = Duration::ZERO;
         let mut retry = FIRST_RETRY;
         let mut is_resumed = false;
+        let mut is_stuck = false;
         loop {
             // A log bridges any gap in the WAL, and a failing destination keeps its backoff. A backup that could not
             // move the anchor is not repeated.
-            let is_stuck = delay == self.interval && member.is_anchor_expiring();
             let watches_anchor = !self.has_log && retry == FIRST_RETRY && !is_stuck;
-            self.wait(delay.min(self.interval), &|| watches_anchor && member.is_anchor_expiring());
+            let is_for_anchor = self.wait(delay.min(self.interval), watches_anchor.then_some(member));
+            let before = member.pinned_wal();
             let result = if is_resumed || self.is_requested { self.back_up(&mut job) } else { self.resume(&mut job) };
+            is_stuck = is_for_anchor && is_resumed && member.pinned_wal().after == before.after;
             is_resumed |= result.is_ok();
             (delay, retry) = match result {
                 Ok(delay) => (delay, FIRST_RETRY),
@@ -132,24 +139,29 @@ impl Schedule {
         Ok(if result?.is_empty { FIRST_RETRY } else { self.interval })
     }
 
-    /// Sleeps for `delay`, or until a command, the log or the anchor needs a backup.
-    fn wait(&mut self, delay: Duration, is_anchor_expiring: &dyn Fn() -> bool) {
+    /// Sleeps for `delay`, or until a command, the log or the anchor of `watched` needs a backup. Returns whether the anchor does.
+    fn wait(&mut self, delay: Duration, watched: Option<&Handle>) -> bool {
         let started = Instant::now();
+        let mut early = EarlyBackup::default();
         loop {
             self.is_requested |= self.requests.accept();
             let remaining = delay.saturating_sub(started.elapsed());
-            if self.take_early_request(is_anchor_expiring()) || self.is_requested || remaining.is_zero() {
-                return;
+            let is_for_anchor = match watched {
+                Some(member) => early.is_due(started.elapsed(), backlog(member), |bytes| self.reserve.shortfall(bytes) == 0),
+                None => false,
+            };
+            if self.take_early_request(is_for_anchor) || self.is_requested || remaining.is_zero() {
+                return is_for_anchor;
             }
             thread::sleep(remaining.min(POLL_INTERVAL));
         }
     }
 
     /// Whether an early backup is needed, and may be taken now.
-    fn take_early_request(&mut self, is_anchor_expiring: bool) -> bool {
+    fn take_early_request(&mut self, is_for_anchor: bool) -> bool {
         let now = Instant::now();
         let is_due =
-            self.early_refilled_at <= now + EARLY_PERIOD * (EARLY_BURST - 1) && (self.link.take_full_due() || is_anchor_expiring);
+            self.early_refilled_at <= now + EARLY_PERIOD * (EARLY_BURST - 1) && (self.link.take_full_due() || is_for_anchor);
         if is_due {
             self.early_refilled_at = self.early_refilled_at.max(now) + EARLY_PERIOD;
         }
@@ -187,6 +199,11 @@ impl Schedule {
         let since = self.watchdog.hung_since()?;
         Some((since, Fault::new(format!("{dir} has not responded for {:?}: check its mount", self.watchdog.timeout))))
     }
+}
+
+fn backlog(member: &Handle) -> Backlog {
+    let pinned = member.pinned_wal();
+    Backlog { wal_bytes: pinned.bytes, is_nearly_full: pinned.is_nearly_full, store_bytes: member.used_bytes() }
 }
 
 fn report_failure(fault: &Fault) {

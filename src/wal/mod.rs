@@ -65,7 +65,7 @@ use spare::{Closed, Form, Pool};
 pub(crate) use boot::BootMarker;
 pub(crate) use open::{Layout, Unopened};
 pub(crate) use page_loss::{MAX_LOST_ENTRIES, MAX_LOST_TERMS};
-pub(crate) use pin::Pin;
+pub(crate) use pin::{Pin, Pinned};
 pub(crate) use recover::inspect::{Suffix, read_only, readable_prefix};
 pub(crate) use recover::scrub::scrub;
 pub(crate) use recover::{Checkpointed, Recovery};
@@ -193,6 +193,8 @@ pub struct Wal {
     pool: Pool,
     /// The highest index passed to [`Wal::release`].
     released_to: Index,
+    /// The one before it, after which the previous checkpoint needs the entries.
+    previously_released_to: Index,
     pin: Pin,
     /// When [`Wal::review_pin`] acts next.
     pin_review_at: Duration,
@@ -407,12 +409,16 @@ impl Wal {
     /// checkpoint. Later file jobs recycle or remove them.
     pub fn release(&mut self, up_to: Index) {
         if up_to > self.released_to {
-            self.released_to = up_to;
+            self.previously_released_to = std::mem::replace(&mut self.released_to, up_to);
             self.pool.end_hold();
         }
         for _ in 0..self.releasable(up_to) {
             let Some(segment) = self.closed.pop_front_if(|segment| segment.form != Form::Folding) else { break };
             self.pool.release(segment, self.host.clock.now());
+            // Only the pin has kept this segment, and the next checkpoint may be an hour away.
+            if segment.until < self.previously_released_to {
+                self.pool.end_hold();
+            }
         }
     }
 

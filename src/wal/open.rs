@@ -202,6 +202,7 @@ impl Wal {
             closed: VecDeque::new(),
             pool,
             released_to: Index(0),
+            previously_released_to: Index(0),
             pin: Pin::default(),
             pin_review_at: Duration::ZERO,
             buffer: Buffer::new(options.buffer_bytes),

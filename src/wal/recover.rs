@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use super::pin::PINNED_SEGMENTS;
 use crate::error::Fault;
 use crate::host::{Disk, NOTE_FILE};
 use crate::raft::{Entry, EntryKind, HardState, Index, LogId};
@@ -399,8 +400,10 @@ impl Older {
             let mut sector = [0; SECTOR];
             match file.read_at(&mut sector, 0).ok().and_then(|()| Header::decode(&sector).ok()) {
                 Some(header) if header.sequence != sequence => older.stale.push(path),
-                // A pinned segment may still be worth folding.
-                Some(header) if header.len == len => older.closed.push(Closed::of(&header, closed.until)),
+                // A pinned segment may still be worth folding. Each attempt delays a spare, so only the newest are tried.
+                Some(header) if header.len == len && first.sequence - sequence <= PINNED_SEGMENTS => {
+                    older.closed.push(Closed::of(&header, closed.until))
+                }
                 _ => older.closed.push(Closed { len, ..closed }),
             }
         }

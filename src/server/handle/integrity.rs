@@ -7,6 +7,7 @@ use crate::server::repair_log::{RECENT_DAYS, is_recent};
 use crate::server::state::StateView;
 use crate::server::state::skip::Skip;
 use crate::server::storage::anchor::Anchor;
+use crate::wal::Pinned;
 
 /// The corruption that a member has found.
 #[derive(Clone, Debug, Default)]
@@ -44,9 +45,9 @@ impl Handle {
         self.shared.storage.set_anchor(anchor)
     }
 
-    /// Whether this member needs a new backup to remain able to repair itself.
-    pub(crate) fn is_anchor_expiring(&self) -> bool {
-        self.shared.storage.is_anchor_expiring()
+    /// The WAL that this member keeps to repair itself from its last backup.
+    pub(crate) fn pinned_wal(&self) -> Pinned {
+        self.shared.storage.pinned_wal()
     }
 
     /// The jumps in revisions that this process has applied.

@@ -90,7 +90,9 @@ pub(crate) fn open(
     let wal_layout = wal_layout(config, tuning);
     let repairs = RepairLog::load(&dirs, config.unsafe_no_fsync);
     let anchor = cluster.hooks.backups.and_then(|_| Anchor::load(&dirs));
-    let pin = wal::Pin::default();
+    // A backup log bridges any gap in the WAL, and causes no early backup that would shrink the pin again.
+    let has_log = config.backups.as_ref().is_some_and(|backups| backups.log_interval.is_some());
+    let pin = if has_log { wal::Pin::default() } else { wal::Pin::growing() };
     pin.set(anchor.as_ref().map(|anchor| anchor.applied().index));
     let start = Startup {
         config,

@@ -16,7 +16,7 @@ use crate::pb::etcdserverpb as pb;
 use crate::pending_file::PendingFile;
 use crate::raft::{Index, LogId, MemberId, Term};
 use crate::server::state::membership::Membership;
-use crate::wal::Identity;
+use crate::wal::{Identity, Pinned};
 
 /// The last byte is the format version.
 const MAGIC: &[u8] = b"BRMBLAN1";
@@ -96,9 +96,9 @@ impl Storage {
         })
     }
 
-    /// Whether the WAL will soon cease to reach back to the anchored backup.
-    pub fn is_anchor_expiring(&self) -> bool {
-        self.pin.is_nearly_full()
+    /// The WAL since the anchored backup.
+    pub fn pinned_wal(&self) -> Pinned {
+        self.pin.get()
     }
 
     /// Durably replaces or removes the anchor, and then releases the WAL that only the previous one needed.

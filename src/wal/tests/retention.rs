@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::*;
+use crate::wal::Pin;
 
 /// Fills `segments` segments, releasing each entry at once, and returns the number of files.
 fn fill(wal: &mut Wal, host: &Host, segments: usize) -> usize {
@@ -64,6 +65,23 @@ fn previous_checkpoint_keeps_its_segments_across_a_restart() {
         assert_eq!(entries.len() as u64, index - checkpoints[0]);
     }
     assert!(host.disk.open(&segment(30)).is_err(), "older segments are recycled");
+}
+
+#[test]
+fn growing_pin_follows_the_free_space_and_is_freed_without_a_checkpoint() {
+    for (capacity, files) in [(100, 26), (450, 58), (10_000, 138)] {
+        let (host, disk) = sim::host(1);
+        disk.set_capacity(Some(capacity * SMALL.segment_bytes));
+        let mut wal = retaining(&host);
+        let pin = Pin::growing();
+        pin.set(Some(Index(0)));
+        wal.set_pin(&pin);
+        assert!(fill(&mut wal, &host, 150).abs_diff(files) <= 1, "with {capacity} segments of space");
+        pin.set(Some(wal.last().index));
+        wal.release(wal.last().index);
+        run_file_jobs(&mut wal);
+        assert!(host.disk.list(dir()).unwrap().len() <= 10 + SMALL.max_spares);
+    }
 }
 
 #[test]

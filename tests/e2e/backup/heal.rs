@@ -136,7 +136,7 @@ fn wal_outlasts_checkpoints_restarts_and_power_cuts() {
         change_boot_id(rig.server.data_dir());
         rig.server.restart();
         let client = rig.server.client();
-        // More would bring the pinned WAL near its limit, and cause a new backup.
+        // More would cause an early backup.
         for n in 0..8 {
             let revision = client.call(&put(format!("large{}", n % 3), vec![n; 1_000_000])).revision();
             client.call(&CompactionRequest { revision, physical: true });
@@ -190,24 +190,25 @@ fn log_bridges_a_gap_in_the_wal_unless_the_membership_has_changed() {
 }
 
 #[test]
-fn backup_is_taken_before_the_wal_outgrows_its_limit() {
+fn long_burst_stays_repairable_and_is_followed_by_a_backup() {
     let mut rig = Rig::new(Server::builder());
     rig.server.restart();
-    let anchor = || fs::read(rig.member().join("anchor")).unwrap();
-    let first = anchor();
-    let client = rig.server.client();
+    let path = rig.member().join("anchor");
+    let first = fs::read(&path).unwrap();
     let mut random = crate::support::random::Random::from_seed(1);
     let value = Vec::from_iter((0..1 << 17).flat_map(|_| random.next().to_le_bytes()));
-    let write = || client.call(&compact(client.call(&put("large", &value)).revision()));
-    (0..56).for_each(|_| _ = write());
-    until("an early backup", || {
-        client.call(&put("small", "1"));
-        (anchor() != first).then_some(())
-    });
-    (0..30).for_each(|_| _ = write());
-    rig.kill();
-    ruin(&rig.db());
-    rig.assert_heals();
+    let write_and_heal = |rig: &mut Rig, mib: usize| {
+        let client = rig.server.client();
+        for _ in 0..mib {
+            client.call(&compact(client.call(&put("large", &value)).revision()));
+        }
+        rig.kill();
+        ruin(&rig.db());
+        rig.assert_heals();
+    };
+    write_and_heal(&mut rig, 100);
+    until("an early backup", || (fs::read(&path).unwrap() != first).then_some(()));
+    write_and_heal(&mut rig, 10);
 }
 
 #[test]
