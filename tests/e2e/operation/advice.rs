@@ -55,6 +55,17 @@ fn system_growth_warns_that_low_wear_ends() {
 }
 
 #[test]
+fn system_members_of_a_cluster_get_lazytime_as_planned() {
+    let grow = format!("bramble cluster init {BOARDS} --ssh --yes");
+    for (start, command) in [(Start::Switched, grow.as_str()), (Start::Etcd, SWITCH_ALL)] {
+        let Some(site) = start.boot() else { return };
+        site.prints(&format!("{command} --dry-run"), &["systemctl mask bramble-lazytime"]);
+        site.ok(command);
+        site.prints("cat /etc/systemd/system/bramble.service.d/cluster.conf", &["Wants=bramble-lazytime.service"]);
+    }
+}
+
+#[test]
 fn system_restore_shows_the_true_revision_with_low_wear() {
     let Some(site) = Start::Switched.boot() else { return };
     site.ok(&format!("{SWITCH} --low-wear; systemctl stop k3s"));

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 use super::pki::roster::Board;
 use crate::board::k3s::model::handover::IF_LOST;
-use crate::board::machine::service::tuning::LOW_WEAR_ENDS;
+use crate::board::machine::service::tuning::{LAZYTIME_NOTICE, LOW_WEAR_ENDS};
 use crate::board::operation::pending;
 use crate::terminal::{CommandError, Plan, Question, Result};
 use facts::{Machine, Survey};
@@ -67,6 +67,9 @@ pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
         None => Question::IfAttended,
     };
     let mut plan = Plan { lines, risks, question };
+    if matches!(command, Command::Init(_) | Command::Add(_) | Command::Replace { .. }) {
+        plan.say(LAZYTIME_NOTICE);
+    }
     let steps = Steps { rollout: &rollout, options };
     if options.consent.dry_run {
         steps.describe(&mut plan);

@@ -22,7 +22,7 @@ use crate::board::k3s::model::handover::is_held;
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Service;
-use crate::board::machine::service::tuning::{LOW_WEAR_ENDS, Tuning};
+use crate::board::machine::service::tuning::{LAZYTIME, LAZYTIME_NOTICE, LOW_WEAR_ENDS, Tuning};
 use crate::board::machine::store::{Aside, Store};
 use crate::board::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::board::remote::membership::{self, Others, Quorum};
@@ -103,6 +103,9 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     let mut plan = report::plan(&decision, &board.name, &options.remove);
     if service.tuning.low_wear && facts.installed.is_none() {
         plan.say(format!("Warning: {LOW_WEAR_ENDS}."));
+    }
+    if !folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME)) {
+        plan.say(LAZYTIME_NOTICE);
     }
     plan.question = match &decision.1 {
         Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => {

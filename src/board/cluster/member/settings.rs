@@ -8,7 +8,7 @@ use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
 use crate::board::machine::folder::{INSTALLED, MEMBER_KEY, NOTICE, REVOKED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Unit;
-use crate::board::machine::service::tuning::{METRICS, REQUEST_LIMIT, certificate_variables};
+use crate::board::machine::service::tuning::{LAZYTIME, METRICS, REQUEST_LIMIT, certificate_variables};
 use crate::terminal::{Result, failure};
 
 /// The copy of the member's key that systemd makes when it starts the service.
@@ -102,8 +102,8 @@ impl MemberSettings {
     /// server can reload them.
     pub fn drop_in(&self) -> String {
         let mut text = format!(
-            "{NOTICE}\n[Service]\nLoadCredential=cluster.key:{INSTALLED}/{MEMBER_KEY}\nEnvironmentFile={INSTALLED}/bramble.env\n\
-             EnvironmentFile=-{FOUNDING_SETTINGS}\n"
+            "{NOTICE}\n{LAZYTIME}[Service]\nLoadCredential=cluster.key:{INSTALLED}/{MEMBER_KEY}\n\
+             EnvironmentFile={INSTALLED}/bramble.env\nEnvironmentFile=-{FOUNDING_SETTINGS}\n"
         );
         for (name, value) in &self.defaults {
             _ = writeln!(text, "Environment={name}={value}");
