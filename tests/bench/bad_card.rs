@@ -8,7 +8,7 @@ use super::report::Report;
 use crate::support::cluster::members::{Address, Cluster};
 use crate::support::cluster::net::Id;
 use crate::support::measure::slow_volume::SlowVolume;
-use crate::support::measure::{Pair, Side, median, milliseconds};
+use crate::support::measure::{Pair, Side, as_installed, median, milliseconds};
 use crate::support::requests::put;
 
 /// The member with the bad card, and the leader when that one is a follower.
@@ -33,7 +33,9 @@ pub fn run() -> Missed {
 fn latencies(side: Side, leader: Id) -> [[f64; 3]; 2] {
     let cards = [(); 3].map(|()| SlowVolume::mount().expect("this benchmark needs root, FUSE and loop devices"));
     let data_dirs = cards.each_ref().map(|card| card.volume.path().join("data"));
-    let cluster = Cluster::with_default_timeouts(&[(); 3].map(|()| Address::direct()), side.binary(), &data_dirs);
+    let cluster = Cluster::configured(&[(); 3].map(|()| Address::direct()), |member| {
+        as_installed(side.binary()).data_dir(data_dirs[member].clone())
+    });
     cluster.move_leader(leader);
     // Let the writes of startup reach the disks, and the members exchange their health.
     sleep(Duration::from_secs(3));

@@ -11,13 +11,14 @@ use crate::support::Server;
 use crate::support::cgroup::{self, Cgroup};
 use crate::support::cluster::members::{Address, Cluster};
 use crate::support::measure::slow_volume::SlowVolume;
-use crate::support::measure::{Figures, wanted};
+use crate::support::measure::{Figures, as_installed, wanted};
 use crate::support::volume::{Volume, Written};
 
 /// The benchmark's name.
 pub const NAME: &str = "card";
 
-const CARD_BYTES: u64 = 1 << 30;
+/// A small card. Its image is sparse.
+const CARD_BYTES: u64 = 8_000_000_000;
 const SYNCS_PER_SECOND: u32 = 100;
 /// A sync takes a write and a flush.
 const REQUESTS_PER_SECOND: u32 = 2 * SYNCS_PER_SECOND;
@@ -105,7 +106,9 @@ impl Cards {
             Profile::Throttled => Cgroup::create(cgroup::IO)
                 .zip((0..count).map(|_| Volume::mount(CARD_BYTES)).collect())
                 .map(|(cgroup, volumes)| Cards::Throttled(cgroup, volumes)),
-            Profile::SlowSync => (0..count).map(|_| SlowVolume::mount()).collect::<Option<_>>().map(Cards::SlowSync),
+            Profile::SlowSync => {
+                (0..count).map(|_| SlowVolume::mount_sized(CARD_BYTES, "noatime")).collect::<Option<_>>().map(Cards::SlowSync)
+            }
         };
         cards.expect("this benchmark needs root, FUSE, loop devices and cgroups")
     }
@@ -166,13 +169,16 @@ fn measure(profile: Profile, scenario: Scenario, store: Store) -> Figures {
     if scenario == Scenario::ThreeMembers {
         let cards = Cards::new(profile, 3);
         let data_dirs = [0, 1, 2].map(|member| cards.data_dir(member));
-        let cluster = Cluster::with_default_timeouts(&[(); 3].map(|()| Address::direct()), store.binary(), &data_dirs);
+        let cluster = Cluster::configured(&[(); 3].map(|()| Address::direct()), |member| {
+            as_installed(store.binary()).data_dir(data_dirs[member].clone())
+        });
         (0..3).for_each(|member| cards.attach(cluster.server(member)));
         let leader = cluster.leader();
         drive(cluster.server(leader), load, &cards, leader)
     } else {
         let cards = Cards::new(profile, 1);
         let server = store.for_kubernetes().data_dir(cards.data_dir(0)).start();
+        store.take_first_backup(&server);
         cards.attach(&server);
         drive(&server, load, &cards, 0)
     }

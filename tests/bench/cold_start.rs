@@ -25,7 +25,7 @@ pub fn run() -> Missed {
     let io = Cgroup::create(cgroup::IO).expect(needs);
     let memory = Cgroup::create(cgroup::MEMORY).expect(needs);
     // The server joins the cgroups just after it has started, which may be too late for it to detect the limit.
-    let mut server = Server::builder().data_dir(volume.path().join("data")).flag("--memory-limit=64MiB").start();
+    let mut server = Server::builder().installed().data_dir(volume.path().join("data")).flag("--memory-limit=64MiB").start();
     fill(server.addr(), &Workload::Put { keys: Keys::in_order(VALUES), value: VALUE_BYTES }, VALUES);
     server.terminate();
     io.limit_reads(&volume.device(), READS_PER_SECOND, BYTES_PER_SECOND);

@@ -12,7 +12,7 @@ use crate::support::cluster::members::{Address, Cluster};
 use crate::support::cluster::net::{Id, LinkConditions};
 use crate::support::measure::slow_volume::SlowVolume;
 use crate::support::measure::usage::Usage;
-use crate::support::measure::{Pair, Side, env_number, median, milliseconds, wanted};
+use crate::support::measure::{Pair, Side, as_installed, env_number, median, milliseconds, wanted};
 use crate::support::requests::put;
 use crate::support::wait::until_within;
 
@@ -64,7 +64,7 @@ pub fn run() -> Missed {
 }
 
 fn start(side: Side, address: impl Fn() -> Address) -> Cluster {
-    Cluster::with_default_timeouts(&[address(), address(), address()], side.binary(), &[])
+    Cluster::configured(&[address(), address(), address()], |_| as_installed(side.binary()))
 }
 
 fn idle_cpu(side: Side) -> f64 {
@@ -111,7 +111,9 @@ fn put_until_acknowledged(client: &Client) {
 fn slow_election(side: Side) -> f64 {
     let volumes = [(); 3].map(|()| SlowVolume::mount().expect("slow-syncs needs root, FUSE and loop devices"));
     let data_dirs = volumes.each_ref().map(|slow| slow.volume.path().join("data"));
-    let mut cluster = Cluster::with_default_timeouts(&[(); 3].map(|()| Address::direct()), side.binary(), &data_dirs);
+    let mut cluster = Cluster::configured(&[(); 3].map(|()| Address::direct()), |member| {
+        as_installed(side.binary()).data_dir(data_dirs[member].clone())
+    });
     // Let the writes of startup reach the disks.
     std::thread::sleep(Duration::from_secs(3));
     let leader = cluster.leader();

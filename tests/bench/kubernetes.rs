@@ -35,6 +35,7 @@ fn measure(store: Store) -> Figures {
     let total = env_number("TOTAL").unwrap_or(UPDATES);
     let updates = if matches!(store, Store::Kine | Store::KineFull) { total / KINE_DIVISOR } else { total };
     let server = store.for_kubernetes().start();
+    store.take_first_backup(&server);
     let load = Load { writers: 32, objects: OBJECTS.min(total), warm_up: 0, updates, lists: updates.div_ceil(UPDATES_PER_LIST) };
     let mut cpu_us = 0.0;
     let mut all = kube_client::run(&server, load, |_, figures| cpu_us += figures["count"] * figures["server_cpu_us_per_object"]);

@@ -27,7 +27,9 @@ pub fn run() -> Missed {
     let mut samples = Samples::create(NAME);
     for &(name, by) in LOADS {
         for (round, server) in interleaved(&both, rounds()) {
-            let figures = load(name, total).measure(by, &start_idle(server.binary()));
+            let running = start_idle(server.binary());
+            server.take_first_backup(&running);
+            let figures = load(name, total).measure(by, &running);
             samples.add(Sample { load: name.to_owned(), by, server, round, figures });
         }
     }

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use super::Missed;
 use super::report::Report;
+use crate::support::Server;
 use crate::support::cluster::members::{Address, Cluster};
 use crate::support::corruption::{db_path, ruin, ruin_wal};
 use crate::support::http::get;
 use crate::support::load::{Workload, fill};
 use crate::support::measure::background::{FULL, Job, measure_job, rows};
 use crate::support::measure::{median, milliseconds};
-use crate::support::{Server, under_test};
 
 const VALUE_BYTES: usize = 2000;
 const KEYS: u64 = 50_000;
@@ -41,7 +41,7 @@ fn repair_seconds(cluster: &mut Cluster, member: usize, corrupt: fn(&Server)) ->
 }
 
 fn measure_repairs(report: &mut Report) {
-    let mut cluster = Cluster::with_default_timeouts(&[(); 3].map(|()| Address::direct()), under_test(), &[]);
+    let mut cluster = Cluster::configured(&[(); 3].map(|()| Address::direct()), |_| Server::builder().installed());
     fill_store(cluster.server(cluster.leader()));
     let mut database = Vec::new();
     let mut wal = Vec::new();
@@ -69,7 +69,7 @@ fn put_latency(server: &mut Server, scrub_interval: &str) -> (f64, f64) {
 }
 
 fn measure_scrub(report: &mut Report) {
-    let mut server = Server::start();
+    let mut server = Server::builder().installed().start();
     fill_store(&server);
     let mut without = Vec::new();
     let mut during = Vec::new();
@@ -88,7 +88,7 @@ fn measure_scrub(report: &mut Report) {
 /// Runs the `repair` benchmark.
 pub fn run() -> Missed {
     let mut report = Report::new("repair", "shared by all members");
-    report.note(&format!("{KEYS} values of {VALUE_BYTES} bytes, and default flags apart from --scrub-interval."));
+    report.note(&format!("{KEYS} values of {VALUE_BYTES} bytes, and the package's settings apart from --scrub-interval."));
     report.note(&format!("Medians of {REPAIR_ROUNDS} repairs, and of {SCRUB_ROUNDS} rounds of {} puts a second.", FULL.rate));
     measure_repairs(&mut report);
     measure_scrub(&mut report);

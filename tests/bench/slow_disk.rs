@@ -12,7 +12,7 @@ use super::Missed;
 use super::report::Report;
 use crate::support::load::{Histogram, Keys, LoadSpec, Puts, Session, Watchers, Watches, Workload, fill};
 use crate::support::measure::slow_volume::SlowVolume;
-use crate::support::measure::{Pair, env_number, milliseconds};
+use crate::support::measure::{Pair, as_installed, env_number, milliseconds};
 use crate::support::wire::{PING, Sent, Wire, frame};
 use crate::support::{Server, oracle, under_test};
 
@@ -48,7 +48,7 @@ struct Latencies {
 impl Instance {
     fn start(binary: std::path::PathBuf) -> Instance {
         let slow = SlowVolume::mount().expect("this benchmark needs root, FUSE and loop devices");
-        let server = Server::builder().binary(binary).data_dir(slow.volume.path().join("data")).start();
+        let server = as_installed(binary).data_dir(slow.volume.path().join("data")).start();
         fill(server.addr(), &Workload::Put { keys: Keys { random: false, ..KEYS }, value: VALUE_BYTES }, KEYS.space);
         fill(server.addr(), &Workload::Grant { ttl_secs: 9_000 }, LEASES);
         Instance { server, slow }

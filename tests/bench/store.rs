@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup_log::back_up;
 use crate::support::measure::Side;
+use crate::support::requests::put;
 use crate::support::server::{Builder, free_port};
 use crate::support::{Server, oracle};
 
@@ -12,8 +14,10 @@ use crate::support::{Server, oracle};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Store {
-    /// The binary under test.
+    /// The binary under test, with the package's settings.
     Bramble,
+    /// The same without backups.
+    NoBackups,
     Etcd,
     /// etcd with `--listen-client-http-urls`. It is faster over TLS if gRPC has a port of its own.
     EtcdGrpcOnly,
@@ -37,6 +41,7 @@ impl Store {
     pub fn name(self) -> &'static str {
         match self {
             Store::Bramble => "Bramble",
+            Store::NoBackups => "Bramble, no backups",
             Store::Etcd => "etcd",
             Store::EtcdGrpcOnly => "etcd, own gRPC port",
             Store::Kine => "kine, no sync",
@@ -47,9 +52,17 @@ impl Store {
     /// The path of the server's binary.
     pub fn binary(self) -> PathBuf {
         match self {
-            Store::Bramble => Side::Bramble.binary(),
+            Store::Bramble | Store::NoBackups => Side::Bramble.binary(),
             Store::Etcd | Store::EtcdGrpcOnly => Side::Etcd.binary(),
             Store::Kine | Store::KineFull => oracle("kine"),
+        }
+    }
+
+    /// Gives a store with backups its first one, from which on it keeps its WAL.
+    pub fn take_first_backup(self, server: &Server) {
+        if self == Store::Bramble {
+            server.client().call(&put("first", ""));
+            back_up(server);
         }
     }
 
@@ -57,7 +70,9 @@ impl Store {
     pub fn for_kubernetes(self) -> Builder {
         let builder = Server::builder().binary(self.binary());
         match self {
-            Store::Bramble | Store::Etcd => builder.kubeadm(),
+            Store::Bramble => builder.kubeadm().installed(),
+            Store::NoBackups => builder.kubeadm().packaged(),
+            Store::Etcd => builder.kubeadm(),
             Store::EtcdGrpcOnly => builder.kubeadm().flag(format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port())),
             Store::Kine => builder.kine("NORMAL"),
             Store::KineFull => builder.kine("FULL"),

@@ -5,6 +5,7 @@
 
 use super::footprint::Footprint;
 use super::samples::{Generator, Sample, Samples, rounds};
+use super::store::Store;
 use super::{Missed, loads, table};
 use crate::support::measure::{Figures, Side, env_number, milliseconds, wanted};
 
@@ -14,7 +15,9 @@ pub fn run() -> Missed {
     for load in loads::all(env_number("TOTAL")).iter().filter(|load| wanted(load.name)) {
         for by in [Generator::Light, Generator::Benchmark].into_iter().filter(|by| load.is_supported_by(*by)) {
             for (round, side) in Side::interleaved(rounds()) {
-                let figures = load.measure(by, &side.start());
+                let server = side.start();
+                Store::from(side).take_first_backup(&server);
+                let figures = load.measure(by, &server);
                 samples.add(Sample { load: load.name.to_owned(), by, server: side.into(), round, figures });
             }
         }

@@ -44,6 +44,7 @@ pub struct Builder {
     flags: Vec<String>,
     env: Vec<(String, OsString)>,
     kubeadm: bool,
+    has_default_backups: bool,
     /// SQLite's `synchronous` setting, if the binary is kine.
     kine: Option<&'static str>,
 }
@@ -165,6 +166,12 @@ impl Builder {
         portable.fold(self, |builder, (name, value)| builder.env(name, value))
     }
 
+    /// Like [`Builder::packaged`], with the default backups in a directory beside the data directory.
+    pub fn installed(mut self) -> Builder {
+        self.has_default_backups = true;
+        self.packaged()
+    }
+
     /// Passes kine's flags instead of etcd's, with mutual TLS. `synchronous` is the SQLite setting, whose
     /// default in kine is `NORMAL`.
     #[allow(dead_code, reason = "used only by the benchmarks")]
@@ -216,6 +223,11 @@ impl Builder {
             None if self.kubeadm => server.kubeadm_flags(),
             None => server.base_flags(&peer_url),
         };
+        if self.has_default_backups {
+            let backups = server.data_dir.with_extension("backups");
+            std::fs::create_dir_all(&backups).unwrap();
+            server.env.push(("ETCD_BACKUP_DEFAULT_DIR".to_owned(), backups.into()));
+        }
         server.flags.extend(self.flags);
         server
     }
@@ -257,6 +269,7 @@ impl Server {
             flags: Vec::new(),
             env: Vec::new(),
             kubeadm: false,
+            has_default_backups: false,
             kine: None,
         }
     }

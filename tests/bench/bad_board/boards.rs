@@ -231,12 +231,7 @@ impl Boards {
 fn configure(builder: Builder, side: Side, dir: &Path) -> Builder {
     let builder = builder.binary(side.binary()).peer_tls().data_dir(dir.join("data"));
     match side {
-        Side::Bramble => {
-            let backups = dir.join("backups");
-            fs::create_dir_all(&backups).unwrap();
-            let builder = builder.packaged().env("ETCD_BACKUP_DEFAULT_DIR", backups);
-            GENERATED.into_iter().fold(builder, |builder, (name, value)| builder.env(name, value))
-        }
+        Side::Bramble => GENERATED.into_iter().fold(builder.installed(), |builder, (name, value)| builder.env(name, value)),
         Side::Etcd => {
             let builder = builder.flag(format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port()));
             EMBEDDED_ETCD.into_iter().fold(builder, Builder::flag)

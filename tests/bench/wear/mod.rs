@@ -28,7 +28,6 @@ use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::measure::slow_volume::{FLASH_PAGE_BYTES, SlowVolume};
 use crate::support::measure::{Figures, env_number, wanted};
 use crate::support::process::Memory;
-use crate::support::server::Builder;
 
 /// The benchmark's name.
 pub const NAME: &str = "wear";
@@ -42,8 +41,6 @@ const RELAXED: [&str; 2] = [
     "--relaxed-leases",
 ];
 
-/// The settings of `systemd/bramble.service`, except for its backup directory.
-const PACKAGE_FLAGS: [&str; 3] = ["--auto-disarm-nospace", "--auto-defrag", "--default-watch-progress-notify-interval=5s"];
 /// The number of backups with the default `--backup-interval`.
 const BACKUPS_PER_DAY: f64 = 2.0;
 
@@ -66,8 +63,7 @@ pub const fn defaults(store: Store) -> Setup {
 
 /// A store under a real control plane. Bramble has the package's settings, and so writes backups to the same device.
 pub const fn real(store: Store) -> Setup {
-    let flags: &[&str] = if matches!(store, Store::Bramble) { &PACKAGE_FLAGS } else { &[] };
-    Setup { store, name: "real", suffix: "", flags, is_real: true }
+    Setup { store, name: "real", suffix: "", flags: &[], is_real: true }
 }
 
 const fn bramble(name: &'static str, suffix: &'static str, flags: &'static [&'static str]) -> Setup {
@@ -168,10 +164,10 @@ impl Case {
     /// Starts a server that has the objects of a fresh cluster and their recent history on disk.
     fn start(setup: &Setup, mount: &str, nodes: usize) -> Case {
         let device = SlowVolume::mount_with(mount).expect("this benchmark needs root, FUSE and loop devices");
-        let mut builder = setup.store.for_kubernetes().data_dir(device.volume.path().join("data"));
-        let has_backups = setup.flags == PACKAGE_FLAGS;
+        let mut builder = Server::builder().binary(setup.store.binary()).kubeadm().data_dir(device.volume.path().join("data"));
+        let has_backups = setup.is_real && setup.store == Store::Bramble;
         if has_backups {
-            builder = with_backups(builder, &device);
+            builder = builder.installed();
         }
         let mut server = setup.flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start();
         let control_plane = setup.is_real.then(|| ControlPlane::start(&server));
@@ -208,13 +204,6 @@ impl Case {
         }
         self.instance.finish(&window)
     }
-}
-
-/// Gives Bramble a default backup directory on `device`, as the package does.
-fn with_backups(builder: Builder, device: &SlowVolume) -> Builder {
-    let backups = device.volume.path().join("backups");
-    std::fs::create_dir(&backups).unwrap();
-    builder.flag(format!("--backup-default-dir={}", backups.display()))
 }
 
 impl Instance {

@@ -49,7 +49,7 @@ fn exercise(plane: &ControlPlane, length: Duration) -> Vec<String> {
 #[ignore = "takes several minutes, and needs root and the Kubernetes binaries: make soak SUITE=kube"]
 fn kubernetes_does_not_notice_one_bad_card() {
     let addresses = [(); 3].map(|()| Address { disk: Some(256 << 20), ..Address::direct() });
-    let mut cluster = Cluster::with_default_timeouts(&addresses, under_test(), &[]);
+    let mut cluster = Cluster::with_default_timeouts(&addresses, under_test());
     let mut plane = ControlPlane::start(&cluster);
     cluster.move_leader(0);
     for member in 0..3 {

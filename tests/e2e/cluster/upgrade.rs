@@ -145,7 +145,7 @@ fn linearizable_when_a_relay_target_dies_beside_9bfe48e7() {
 #[test]
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn silent_leaders_are_replaced_during_an_upgrade_with_default_timeouts() {
-    let mut cluster = Cluster::with_default_timeouts(&[(); 3].map(|()| Address::free()), released(RELEASE_0_1), &[]);
+    let mut cluster = Cluster::with_default_timeouts(&[(); 3].map(|()| Address::free()), released(RELEASE_0_1));
     let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(2), |cluster, load, _| {
         // The silent leader is upgraded with released followers, released with upgraded ones, and upgraded like them.
         for (member, leader) in [(0, 0), (1, 2), (2, 1)] {

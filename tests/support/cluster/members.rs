@@ -110,12 +110,18 @@ impl Cluster {
         Cluster::on(self.proxy.clone(), self.first + MAX_MEMBERS, &addresses, binary, flags)
     }
 
-    /// Like [`Cluster::at`], without timing flags. The first members get `data_dirs`.
-    pub fn with_default_timeouts(addresses: &[Address], binary: PathBuf, data_dirs: &[PathBuf]) -> Cluster {
+    /// Like [`Cluster::at`], without timing flags.
+    pub fn with_default_timeouts(addresses: &[Address], binary: PathBuf) -> Cluster {
         let proxy = Arc::new(Proxy::new(Random::from_seed(addresses.len() as u64)));
-        let mut cluster = Cluster::prepared(proxy, 0, addresses, binary, Vec::new());
-        for (member, dir) in data_dirs.iter().enumerate() {
-            cluster.add_flag(member, &format!("--data-dir={}", dir.display()));
+        Cluster::prepared(proxy, 0, addresses, binary, Vec::new()).bootstrap()
+    }
+
+    /// Starts one member at each address, with the configuration that `builder` returns for it.
+    pub fn configured(addresses: &[Address], builder: impl Fn(Id) -> Builder) -> Cluster {
+        let proxy = Arc::new(Proxy::new(Random::from_seed(addresses.len() as u64)));
+        let mut cluster = Cluster::prepared(proxy, 0, &[], under_test(), Vec::new());
+        for (member, address) in addresses.iter().enumerate() {
+            cluster.prepare_with(*address, builder(member));
         }
         cluster.bootstrap()
     }

@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use super::usage::{Usage, reset_peak};
-use super::{Figures, Side, median, wanted};
+use super::{Figures, Side, as_installed, median, wanted};
 use crate::support::Client;
 use crate::support::cluster::members::{Address, Cluster};
 use crate::support::load::{Keys, LoadSpec, Puts, Session, Watchers, Watches, Workload, fill};
@@ -64,7 +64,8 @@ pub const ROWS: &[(&str, &str, Target)] = &[
 /// Starts three members. Both servers use etcd's default timeouts.
 fn start(side: Side, flags: &[&str]) -> Cluster {
     let addresses = [Address::direct(), Address::direct(), Address::direct()];
-    Cluster::at(&addresses, side.binary(), &[&["--quota-backend-bytes=8589934592"], flags].concat())
+    let flags = [&["--heartbeat-interval=100", "--election-timeout=1000", "--quota-backend-bytes=8589934592"], flags].concat();
+    Cluster::configured(&addresses, |_| flags.iter().fold(as_installed(side.binary()), |builder, flag| builder.flag(*flag)))
 }
 
 fn usages(cluster: &Cluster) -> Vec<Usage> {

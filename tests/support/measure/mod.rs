@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::support::server::Builder;
 use crate::support::{Server, oracle, under_test};
 
 /// Measured values by name.
@@ -54,10 +55,14 @@ impl Side {
     }
 }
 
-/// Starts a fresh server and gives it time to become idle. It has the default configuration, except
-/// for a quota that fits a million keys.
+/// The configuration that users run: the package's for the binary under test, and the default for any other.
+pub fn as_installed(binary: PathBuf) -> Builder {
+    if binary == under_test() { Server::builder().installed() } else { Server::builder().binary(binary) }
+}
+
+/// Starts a fresh server [`as_installed`], with a quota that fits a million keys, and gives it time to become idle.
 pub fn start_idle(binary: PathBuf) -> Server {
-    let server = Server::builder().binary(binary).flag("--quota-backend-bytes=8589934592").start();
+    let server = as_installed(binary).flag("--quota-backend-bytes=8589934592").start();
     std::thread::sleep(Duration::from_millis(500));
     server
 }

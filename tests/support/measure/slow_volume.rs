@@ -26,7 +26,7 @@ use crate::support::volume::Volume;
 /// The size of a flash page, which is programmed as a whole.
 pub const FLASH_PAGE_BYTES: u64 = 16 << 10;
 
-const BYTES: usize = 1 << 29;
+const DEFAULT_BYTES: u64 = 1 << 29;
 const NAME: &str = "image";
 const ROOT: u64 = 1;
 const IMAGE: u64 = 2;
@@ -52,13 +52,18 @@ impl SlowVolume {
 
     /// Like [`SlowVolume::mount`], with the given mount options.
     pub fn mount_with(options: &str) -> Option<SlowVolume> {
+        SlowVolume::mount_sized(DEFAULT_BYTES, options)
+    }
+
+    /// Like [`SlowVolume::mount_with`], for a device of `bytes` bytes. Only those that are written take memory.
+    pub fn mount_sized(bytes: u64, options: &str) -> Option<SlowVolume> {
         let dir = tempfile::Builder::new().prefix("bramble-slow-").tempdir().unwrap();
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("slow-device".to_owned()), MountOption::NoAtime];
         let flush_state = FlushState::default();
         let held = HeldReplies::default();
         let device = Device {
-            content: Mutex::new(vec![0; BYTES]),
+            content: Mutex::new(vec![0; bytes as usize]),
             unflushed_pages: Mutex::default(),
             flush_state: flush_state.clone(),
             held: held.clone(),
@@ -154,10 +159,10 @@ impl Device {
     }
 }
 
-fn attributes(node: u64) -> FileAttr {
+fn attributes(node: u64, image_bytes: usize) -> FileAttr {
     let (kind, size, perm) = match node {
         ROOT => (FileType::Directory, 0, 0o700),
-        _ => (FileType::RegularFile, BYTES as u64, 0o600),
+        _ => (FileType::RegularFile, image_bytes as u64, 0o600),
     };
     let time = SystemTime::UNIX_EPOCH;
     FileAttr {
@@ -188,13 +193,13 @@ impl Filesystem for Device {
 
     fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match name == NAME {
-            true => reply.entry(&ATTRIBUTE_TTL, &attributes(IMAGE), Generation(0)),
+            true => reply.entry(&ATTRIBUTE_TTL, &attributes(IMAGE, self.content().len()), Generation(0)),
             false => reply.error(Errno::ENOENT),
         }
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        reply.attr(&ATTRIBUTE_TTL, &attributes(ino.0));
+        reply.attr(&ATTRIBUTE_TTL, &attributes(ino.0, self.content().len()));
     }
 
     /// Ignores changes to times and modes, which nothing reads back.
@@ -216,7 +221,7 @@ impl Filesystem for Device {
         _: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        reply.attr(&ATTRIBUTE_TTL, &attributes(ino.0));
+        reply.attr(&ATTRIBUTE_TTL, &attributes(ino.0, self.content().len()));
     }
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {

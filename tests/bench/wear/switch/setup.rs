@@ -8,7 +8,7 @@ use crate::support::measure::slow_volume::SlowVolume;
 use crate::support::server::Builder;
 use crate::support::wait::until;
 use crate::support::{Security, Server};
-use crate::wear::{Instance, LAZYTIME, NOATIME, with_backups};
+use crate::wear::{Instance, LAZYTIME, NOATIME};
 
 const LOW_WEAR_ENV: &str = include_str!("../../../../src/board/machine/service/low_wear.env");
 const ELECTION_ENV: &str = include_str!("../../../../src/board/k3s/model/election.env");
@@ -66,15 +66,15 @@ impl Setup {
         let mount = if self == Setup::LowWear { LAZYTIME } else { NOATIME };
         let device = SlowVolume::mount_with(mount).expect("this benchmark needs root, FUSE and loop devices");
         let builder = Server::builder().binary(self.store().binary()).data_dir(device.volume.path().join("data"));
-        let packaged = |builder: Builder| with_backups(builder.packaged(), &device);
         let server = match self {
             Setup::Before => start_kine(builder),
             Setup::LowWear => {
-                let relaxed = variables(LOW_WEAR_ENV).fold(packaged(builder), |builder, (name, value)| builder.env(name, value));
+                let relaxed =
+                    variables(LOW_WEAR_ENV).fold(builder.installed(), |builder, (name, value)| builder.env(name, value));
                 relaxed.security(Security::Mutual).flag(MAX_REQUEST_BYTES).start()
             }
-            Setup::Durable => packaged(builder).flag(MAX_REQUEST_BYTES).start(),
-            Setup::EndpointOnly => packaged(builder).start(),
+            Setup::Durable => builder.installed().flag(MAX_REQUEST_BYTES).start(),
+            Setup::EndpointOnly => builder.installed().start(),
         };
         Instance { store: self.store(), has_backups: self != Setup::Before, server, device }
     }
