@@ -12,6 +12,8 @@ use crate::support::cgroup::{self, Cgroup};
 use crate::support::cluster::members::{Address, Cluster};
 use crate::support::measure::slow_volume::SlowVolume;
 use crate::support::measure::{Figures, as_installed, wanted};
+use crate::support::random::Random;
+use crate::support::requests::put;
 use crate::support::volume::{Volume, Written};
 
 /// The benchmark's name.
@@ -28,6 +30,11 @@ const BYTES_PER_SECOND: u64 = 10_000_000;
 pub const BUSY: Load = Load { writers: 32, objects: 5_000, warm_up: 30_000, updates: 10_000, lists: 0 };
 /// Long enough for new WAL segments and a checkpoint.
 const LONE: Load = Load { writers: 1, objects: 100, warm_up: 0, updates: 1_200, lists: 0 };
+
+/// Without compaction, it takes the store from 40 to 250 MB.
+const BURST: Load = Load { writers: 32, objects: 1_000, warm_up: 0, updates: 96_000, lists: 0 };
+/// The number of values that the store has before that burst.
+const STORED_VALUES: usize = 19_000;
 
 /// How a card is slowed down.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,6 +54,8 @@ pub enum Scenario {
     ThreeMembers,
     /// One writer on a new store, over mutual TLS.
     LoneWriter,
+    /// 32 writers on a store that has its first backup, over mutual TLS.
+    Burst,
 }
 
 impl Scenario {
@@ -60,15 +69,19 @@ impl Scenario {
             Scenario::OneMember => "one",
             Scenario::ThreeMembers => "three",
             Scenario::LoneWriter => "lone",
+            Scenario::Burst => "burst",
         };
         format!("{profile}-{scenario}")
     }
 
     /// The stores that it runs on. kine is not replicated.
-    pub fn stores(self) -> &'static [Store] {
-        match self {
-            Scenario::ThreeMembers => &[Store::Bramble, Store::Etcd],
-            Scenario::OneMember | Scenario::LoneWriter => &[Store::Bramble, Store::Etcd, Store::Kine, Store::KineFull],
+    pub fn stores(self, profile: Profile) -> &'static [Store] {
+        match (self, profile) {
+            (Scenario::OneMember, _) => &[Store::Bramble, Store::NoBackups, Store::Etcd, Store::Kine, Store::KineFull],
+            (Scenario::ThreeMembers, _) => &[Store::Bramble, Store::Etcd],
+            (Scenario::LoneWriter, _) => &[Store::Bramble, Store::Etcd, Store::Kine, Store::KineFull],
+            (Scenario::Burst, Profile::Throttled) => &[Store::Bramble, Store::NoBackups],
+            (Scenario::Burst, Profile::SlowSync) => &[],
         }
     }
 
@@ -83,7 +96,11 @@ impl Scenario {
     }
 
     fn load(self, store: Store) -> Load {
-        let load = if self == Scenario::LoneWriter { LONE } else { BUSY };
+        let load = match self {
+            Scenario::OneMember | Scenario::ThreeMembers => BUSY,
+            Scenario::LoneWriter => LONE,
+            Scenario::Burst => BURST,
+        };
         match store {
             // Sized to take about as long as etcd's run.
             Store::Kine | Store::KineFull if self != Scenario::LoneWriter => {
@@ -151,9 +168,9 @@ impl Cards {
 pub fn run() -> Missed {
     let mut samples = Samples::create(NAME);
     for profile in [Profile::Throttled, Profile::SlowSync] {
-        for scenario in [Scenario::OneMember, Scenario::ThreeMembers, Scenario::LoneWriter] {
+        for scenario in [Scenario::OneMember, Scenario::Burst, Scenario::ThreeMembers, Scenario::LoneWriter] {
             let load = scenario.name(profile);
-            let turns = interleaved(scenario.stores(), rounds()).filter(|(_, store)| wanted(&format!("{load}-{store:?}")));
+            let turns = interleaved(scenario.stores(profile), rounds()).filter(|(_, store)| wanted(&format!("{load}-{store:?}")));
             for (round, server) in turns {
                 let figures = measure(profile, scenario, server);
                 samples.add(Sample { load: load.clone(), by: Generator::Kube, server, round, figures });
@@ -178,10 +195,20 @@ fn measure(profile: Profile, scenario: Scenario, store: Store) -> Figures {
     } else {
         let cards = Cards::new(profile, 1);
         let server = store.for_kubernetes().data_dir(cards.data_dir(0)).start();
+        if scenario == Scenario::Burst {
+            store_random_values(&server);
+        }
         store.take_first_backup(&server);
         cards.attach(&server);
         drive(&server, load, &cards, 0)
     }
+}
+
+fn store_random_values(server: &Server) {
+    let mut random = Random::from_seed(1);
+    let mut value = || Vec::from_iter((0..VALUE_BYTES / 8).flat_map(|_| random.next().to_le_bytes()));
+    let puts = Vec::from_iter((0..STORED_VALUES).map(|n| put(format!("/registry/secrets/default/{n:05}"), value())));
+    assert!(server.client().call_all(&puts, 32).iter().all(Result::is_ok));
 }
 
 /// Runs the load, and adds to each phase what reached the card of `member`.

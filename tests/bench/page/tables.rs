@@ -70,13 +70,14 @@ pub fn card(measured: &Measured) -> Option<String> {
     let profiles = [(Profile::Throttled, "Throttled"), (Profile::SlowSync, "10 ms syncs")];
     let scenarios = [
         (Scenario::OneMember, "32 writers"),
+        (Scenario::Burst, "32 writers, 200 MB"),
         (Scenario::ThreeMembers, "32 writers, three members"),
         (Scenario::LoneWriter, "one writer"),
     ];
     let mut rows = Vec::new();
     for (profile, card) in profiles {
         for (scenario, load) in scenarios {
-            for (index, store) in scenario.stores().iter().enumerate() {
+            for (index, store) in scenario.stores(profile).iter().enumerate() {
                 let figure = |name| measured.card(&scenario.name(profile), *store, name);
                 let rate = figure("update_rate")?;
                 let title = if index == 0 { format!("{card}, {load}") } else { String::new() };

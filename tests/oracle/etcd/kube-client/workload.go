@@ -97,12 +97,14 @@ func (w *workload) writeAll(ctx context.Context, count int) ([]time.Duration, er
 	for writer := range *writers {
 		group.Go(func() {
 			value := make([]byte, *valueSize)
-			_, _ = rand.NewChaCha8([32]byte{byte(writer)}).Read(value) // Never fails.
+			random := rand.NewChaCha8([32]byte{byte(writer)})
 			for n := range count {
 				index := n % len(w.objects)
 				if index%*writers != writer {
 					continue
 				}
+				// Repeated values would favour a store that compresses.
+				_, _ = random.Read(value) // Never fails.
 				start := time.Now()
 				if err := w.write(ctx, index, value); err != nil {
 					fail(err)
