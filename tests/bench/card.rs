@@ -77,9 +77,9 @@ impl Scenario {
     /// The stores that it runs on. kine is not replicated.
     pub fn stores(self, profile: Profile) -> &'static [Store] {
         match (self, profile) {
-            (Scenario::OneMember, _) => &[Store::Bramble, Store::NoBackups, Store::Etcd, Store::Kine, Store::KineFull],
+            (Scenario::OneMember, _) => &[Store::Bramble, Store::NoBackups, Store::Etcd, Store::Kine, Store::KineFull, Store::T4],
             (Scenario::ThreeMembers, _) => &[Store::Bramble, Store::Etcd],
-            (Scenario::LoneWriter, _) => &[Store::Bramble, Store::Etcd, Store::Kine, Store::KineFull],
+            (Scenario::LoneWriter, _) => &[Store::Bramble, Store::Etcd, Store::Kine, Store::KineFull, Store::T4],
             (Scenario::Burst, Profile::Throttled) => &[Store::Bramble, Store::NoBackups],
             (Scenario::Burst, Profile::SlowSync) => &[],
         }

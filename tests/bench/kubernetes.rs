@@ -12,7 +12,7 @@ use crate::support::process::Memory;
 pub const NAME: &str = "kubernetes";
 
 /// The stores that it compares.
-pub const STORES: [Store; 5] = [Store::Bramble, Store::Etcd, Store::EtcdGrpcOnly, Store::Kine, Store::KineFull];
+pub const STORES: [Store; 6] = [Store::Bramble, Store::Etcd, Store::EtcdGrpcOnly, Store::Kine, Store::KineFull, Store::T4];
 
 const OBJECTS: u64 = 5_000;
 const UPDATES: u64 = 40_000;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::backup_log::back_up;
 use crate::support::measure::Side;
 use crate::support::requests::put;
-use crate::support::server::{Builder, free_port};
+use crate::support::server::{Builder, KineDriver, free_port};
 use crate::support::{Server, oracle};
 
 /// A server binary and its configuration.
@@ -25,6 +25,8 @@ pub enum Store {
     Kine,
     /// kine with `_synchronous=FULL`, which syncs every commit.
     KineFull,
+    /// kine on t4, which syncs every commit.
+    T4,
 }
 
 impl From<Side> for Store {
@@ -46,6 +48,7 @@ impl Store {
             Store::EtcdGrpcOnly => "etcd, own gRPC port",
             Store::Kine => "kine, no sync",
             Store::KineFull => "kine, synced",
+            Store::T4 => "t4",
         }
     }
 
@@ -54,7 +57,7 @@ impl Store {
         match self {
             Store::Bramble | Store::NoBackups => Side::Bramble.binary(),
             Store::Etcd | Store::EtcdGrpcOnly => Side::Etcd.binary(),
-            Store::Kine | Store::KineFull => oracle("kine"),
+            Store::Kine | Store::KineFull | Store::T4 => oracle("kine"),
         }
     }
 
@@ -74,8 +77,9 @@ impl Store {
             Store::NoBackups => builder.kubeadm().packaged(),
             Store::Etcd => builder.kubeadm(),
             Store::EtcdGrpcOnly => builder.kubeadm().flag(format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port())),
-            Store::Kine => builder.kine("NORMAL"),
-            Store::KineFull => builder.kine("FULL"),
+            Store::Kine => builder.kine(KineDriver::Sqlite("NORMAL")),
+            Store::KineFull => builder.kine(KineDriver::Sqlite("FULL")),
+            Store::T4 => builder.kine(KineDriver::T4),
         }
     }
 }

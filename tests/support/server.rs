@@ -45,8 +45,17 @@ pub struct Builder {
     env: Vec<(String, OsString)>,
     kubeadm: bool,
     has_default_backups: bool,
-    /// SQLite's `synchronous` setting, if the binary is kine.
-    kine: Option<&'static str>,
+    kine: Option<KineDriver>,
+}
+
+/// The storage behind kine.
+#[derive(Clone, Copy)]
+#[allow(dead_code, reason = "used only by the benchmarks")]
+pub enum KineDriver {
+    /// SQLite with this `synchronous` setting, whose default in kine is `NORMAL`.
+    Sqlite(&'static str),
+    /// t4 with its defaults: one node, and no bucket.
+    T4,
 }
 
 /// The ports of a server.
@@ -172,11 +181,10 @@ impl Builder {
         self.packaged()
     }
 
-    /// Passes kine's flags instead of etcd's, with mutual TLS. `synchronous` is the SQLite setting, whose
-    /// default in kine is `NORMAL`.
+    /// Passes kine's flags instead of etcd's, with mutual TLS.
     #[allow(dead_code, reason = "used only by the benchmarks")]
-    pub fn kine(mut self, synchronous: &'static str) -> Builder {
-        self.kine = Some(synchronous);
+    pub fn kine(mut self, driver: KineDriver) -> Builder {
+        self.kine = Some(driver);
         self.security(Security::Mutual)
     }
 
@@ -216,9 +224,9 @@ impl Builder {
             _dir: dir,
         };
         server.flags = match self.kine {
-            Some(synchronous) => {
+            Some(driver) => {
                 std::fs::create_dir_all(&server.data_dir).unwrap();
-                server.kine_flags(synchronous)
+                server.kine_flags(driver)
             }
             None if self.kubeadm => server.kubeadm_flags(),
             None => server.base_flags(&peer_url),
@@ -339,13 +347,18 @@ impl Server {
         ]
     }
 
-    fn kine_flags(&self, synchronous: &str) -> Vec<String> {
+    fn kine_flags(&self, driver: KineDriver) -> Vec<String> {
         let certs = self.certs.as_ref().expect("kine is configured with TLS");
         let (cert, key) = certs.pair("server");
         // An explicit endpoint replaces all of kine's default parameters, so they are repeated here.
         let defaults = "_journal_mode=WAL&_busy_timeout=30000&_txlock=immediate&_stmt_cache_size=20&cache=shared";
+        let dir = self.data_dir.display();
+        let endpoint = match driver {
+            KineDriver::Sqlite(synchronous) => format!("sqlite://{dir}/state.db?{defaults}&_synchronous={synchronous}"),
+            KineDriver::T4 => format!("t4://{dir}"),
+        };
         vec![
-            format!("--endpoint=sqlite://{}/state.db?{defaults}&_synchronous={synchronous}", self.data_dir.display()),
+            format!("--endpoint={endpoint}"),
             format!("--listen-address={}", self.addr()),
             "--metrics-bind-address=0".to_owned(),
             format!("--server-cert-file={}", cert.display()),

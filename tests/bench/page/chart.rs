@@ -14,7 +14,7 @@ use crate::table::show;
 use crate::wear;
 
 // Lengths in pixels.
-const SIZE: (u32, u32) = (880, 384);
+const SIZE: (u32, u32) = (880, 438);
 const MARGIN: i32 = 14;
 const FIRST_BAR: i32 = 54;
 const BAR_PITCH: i32 = 27;

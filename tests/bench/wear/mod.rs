@@ -235,7 +235,8 @@ impl Instance {
         let running = self.synced_counters();
         self.server.terminate();
         // kine checkpoints SQLite's WAL after every compaction, so the window includes all its deferred writes.
-        let stopped = if self.store == Store::Kine { running } else { self.synced_counters() };
+        // t4 has no hourly checkpoint that a shutdown could stand for.
+        let stopped = if matches!(self.store, Store::Kine | Store::T4) { running } else { self.synced_counters() };
 
         let daily = |of: fn(Counters) -> u64| {
             let backups = BACKUPS_PER_DAY * (of(running) - of(before_backup)) as f64;

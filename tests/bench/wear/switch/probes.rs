@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::{Board, POLL_INTERVAL, Setup, node, wait_for_controller_manager};
+use super::{Board, POLL_INTERVAL, node, wait_for_controller_manager};
 use crate::support::command::Running;
 use crate::support::kubernetes::api::Api;
 use crate::support::kubernetes::kubectl::{items, name};
@@ -59,7 +59,7 @@ fn exposes_secrets(board: &Board) -> bool {
     let can_read = |user: u32| {
         let mut command = Command::new(&etcdctl);
         command.env_clear().uid(user).gid(user).arg("--endpoints").arg(board.setup.url(server));
-        if let Some(certs) = server.certs().filter(|_| board.setup != Setup::Before) {
+        if let Some(certs) = server.certs().filter(|_| !board.setup.uses_kine()) {
             if user == NOBODY {
                 command.arg("--insecure-skip-tls-verify");
             } else {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::store::Store;
 use crate::support::kubernetes::control_plane::{self, ControlPlane};
 use crate::support::measure::slow_volume::SlowVolume;
-use crate::support::server::Builder;
+use crate::support::server::{Builder, KineDriver};
 use crate::support::wait::until;
 use crate::support::{Security, Server};
 use crate::wear::{Instance, LAZYTIME, NOATIME};
@@ -24,6 +24,8 @@ const MAX_REQUEST_BYTES: &str = "--max-request-bytes=2101248";
 pub enum Setup {
     /// k3s's default: kine on SQLite.
     Before,
+    /// kine on t4, for which k3s holds all its elections.
+    T4,
     /// After `switch --tls --low-wear`.
     LowWear,
     /// After `switch --yes`.
@@ -34,12 +36,13 @@ pub enum Setup {
 
 impl Setup {
     /// All setups, in the order of the table's columns.
-    pub const ALL: [Setup; 4] = [Setup::Before, Setup::LowWear, Setup::Durable, Setup::EndpointOnly];
+    pub const ALL: [Setup; 5] = [Setup::Before, Setup::T4, Setup::LowWear, Setup::Durable, Setup::EndpointOnly];
 
     /// The name of the load in the samples.
     pub fn load(self) -> &'static str {
         match self {
             Setup::Before => "before",
+            Setup::T4 => "t4",
             Setup::LowWear => "low-wear",
             Setup::Durable => "durable",
             Setup::EndpointOnly => "endpoint-only",
@@ -50,6 +53,7 @@ impl Setup {
     pub fn title(self) -> &'static str {
         match self {
             Setup::Before => "Before: SQLite",
+            Setup::T4 => "Before: t4",
             Setup::LowWear => "`switch --tls --low-wear`",
             Setup::Durable => "`switch --yes`",
             Setup::EndpointOnly => "Switched by 0.4.0",
@@ -58,7 +62,16 @@ impl Setup {
 
     /// The store that k3s uses.
     pub fn store(self) -> Store {
-        if self == Setup::Before { Store::Kine } else { Store::Bramble }
+        match self {
+            Setup::Before => Store::Kine,
+            Setup::T4 => Store::T4,
+            Setup::LowWear | Setup::Durable | Setup::EndpointOnly => Store::Bramble,
+        }
+    }
+
+    /// Whether k3s reaches the store through kine's socket.
+    pub fn uses_kine(self) -> bool {
+        self.store() != Store::Bramble
     }
 
     /// Starts the store on a new device.
@@ -67,7 +80,8 @@ impl Setup {
         let device = SlowVolume::mount_with(mount).expect("this benchmark needs root, FUSE and loop devices");
         let builder = Server::builder().binary(self.store().binary()).data_dir(device.volume.path().join("data"));
         let server = match self {
-            Setup::Before => start_kine(builder),
+            Setup::Before => start_kine(builder, KineDriver::Sqlite("NORMAL")),
+            Setup::T4 => start_kine(builder, KineDriver::T4),
             Setup::LowWear => {
                 let relaxed =
                     variables(LOW_WEAR_ENV).fold(builder.installed(), |builder, (name, value)| builder.env(name, value));
@@ -76,17 +90,17 @@ impl Setup {
             Setup::Durable => builder.installed().flag(MAX_REQUEST_BYTES).start(),
             Setup::EndpointOnly => builder.installed().start(),
         };
-        Instance { store: self.store(), has_backups: self != Setup::Before, server, device }
+        Instance { store: self.store(), has_backups: !self.uses_kine(), server, device }
     }
 
     /// The URL of the store that [`Setup::start_store`] started.
     pub(super) fn url(self, server: &Server) -> String {
-        if self == Setup::Before { format!("unix://{}", kine_socket(server).display()) } else { server.url() }
+        if self.uses_kine() { format!("unix://{}", kine_socket(server).display()) } else { server.url() }
     }
 
     /// Starts the apiserver, the controller manager and the scheduler, and stand-ins for k3s's other elections.
     pub(super) fn start_control_plane(self, server: &Server) -> ControlPlane {
-        let store = if self == Setup::Before { control_plane::Store::without_tls(self.url(server)) } else { server.into() };
+        let store = if self.uses_kine() { control_plane::Store::without_tls(self.url(server)) } else { server.into() };
         let mut plane = ControlPlane::start_apiserver_only(&store, &[]);
         match self {
             Setup::Before => plane.start_controllers_without_election(),
@@ -94,7 +108,7 @@ impl Setup {
                 plane.start_controllers_without_election();
                 plane.start_election("k3s", &election_flags(ELECTION_ENV));
             }
-            Setup::EndpointOnly => {
+            Setup::T4 | Setup::EndpointOnly => {
                 plane.start_controllers();
                 plane.start_election("k3s", &election_flags(DEFAULT_ELECTION_ENV));
                 plane.start_election("k3s-cloud-controller-manager", &[]);
@@ -105,8 +119,8 @@ impl Setup {
 }
 
 /// Starts kine as k3s's `DefaultEndpointConfig` does: on a Unix socket without TLS, and compacted by the apiserver.
-fn start_kine(builder: Builder) -> Server {
-    let mut server = builder.kine("NORMAL").prepare();
+fn start_kine(builder: Builder, driver: KineDriver) -> Server {
+    let mut server = builder.kine(driver).prepare();
     server.add_flag(format!("--listen-address={}", Setup::Before.url(&server)));
     for flag in ["--server-cert-file=", "--server-key-file=", "--trusted-ca-file=", "--compact-interval=0s"] {
         server.add_flag(flag);
