@@ -99,6 +99,7 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "one-member" => tables::one_member(measured),
         "restart" => tables::restart(measured),
         "real-wear" => tables::real_wear(measured),
+        "cluster-wear" => tables::wear_table(measured, wear::CLUSTER_CASES),
         "wear" => tables::wear(measured),
         "k3s-switch" => tables::k3s_switch(&measured.k3s_switch),
         "growth" => tables::growth(),

@@ -149,7 +149,7 @@ pub fn real_wear(measured: &Measured) -> Option<String> {
     ))
 }
 
-fn wear_table(measured: &Measured, cases: wear::Cases) -> Option<String> {
+pub fn wear_table(measured: &Measured, cases: wear::Cases) -> Option<String> {
     let mut rows = Vec::new();
     for (mount, setups) in cases {
         for (index, setup) in setups.iter().enumerate() {

@@ -12,6 +12,7 @@ use bramble::pb::etcdserverpb::response_op::Response;
 use bramble::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest, WatchCreateRequest};
 use bytes::Bytes;
 
+use super::periodic::Periodic;
 use crate::support::kubernetes::resources::{RESOURCES, Resource};
 use crate::support::requests::{IntoOp, Revision, Watch, cmp, key, prefix, put, put_leased, txn, watch_prefix};
 use crate::support::{Client, Server};
@@ -107,6 +108,17 @@ pub fn play(server: &Server, nodes: usize, length: Duration) {
             });
         });
     });
+}
+
+/// Starts the two elections that k3s adds: its own, and the cloud controller manager's.
+pub(super) fn start_k3s_elections(server: &Server) -> [Periodic; 2] {
+    let leases = Resource::named("leases");
+    ["k3s", "k3s-cloud-controller-manager"].map(|name| {
+        let mut lease = Object::new(server, leases.key_in("kube-system", name), leases.size);
+        // Renewals that coincide would share a sync.
+        std::thread::sleep(Duration::from_millis(450));
+        Periodic::start(Duration::from_secs(2), move || lease.write(0))
+    })
 }
 
 fn open_watch(client: &Client, resource: &Resource) -> Watch {

@@ -26,8 +26,10 @@ use super::store::Store;
 use crate::support::Server;
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::measure::slow_volume::{FLASH_PAGE_BYTES, SlowVolume};
+use crate::support::measure::usage::reset_peak;
 use crate::support::measure::{Figures, env_number, wanted};
 use crate::support::process::Memory;
+use crate::support::server::Builder;
 
 /// The benchmark's name.
 pub const NAME: &str = "wear";
@@ -43,6 +45,7 @@ const RELAXED: [&str; 2] = [
 
 /// The number of backups with the default `--backup-interval`.
 const BACKUPS_PER_DAY: f64 = 2.0;
+const MEMBERS: usize = 3;
 
 /// A store with additional flags.
 pub struct Setup {
@@ -52,22 +55,36 @@ pub struct Setup {
     /// Describes the flags. Follows the store's name in the table.
     pub suffix: &'static str,
     flags: &'static [&'static str],
-    /// Whether the load comes from a real control plane.
-    is_real: bool,
+    load: Load,
+}
+
+/// The source of a store's requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Simulated,
+    /// A real control plane.
+    Real,
+    /// The simulation with k3s's elections and a node per member, on a cluster of [`MEMBERS`].
+    Cluster,
 }
 
 /// A store with its default durability.
 pub const fn defaults(store: Store) -> Setup {
-    Setup { store, name: "default", suffix: "", flags: &[], is_real: false }
+    Setup { store, name: "default", suffix: "", flags: &[], load: Load::Simulated }
 }
 
 /// A store under a real control plane. Bramble has the package's settings, and so writes backups to the same device.
 pub const fn real(store: Store) -> Setup {
-    Setup { store, name: "real", suffix: "", flags: &[], is_real: true }
+    Setup { store, name: "real", suffix: "", flags: &[], load: Load::Real }
+}
+
+/// One member of a k3s cluster. Bramble has the package's settings.
+const fn member(store: Store) -> Setup {
+    Setup { store, name: "member", suffix: "", flags: &[], load: Load::Cluster }
 }
 
 const fn bramble(name: &'static str, suffix: &'static str, flags: &'static [&'static str]) -> Setup {
-    Setup { store: Store::Bramble, name, suffix, flags, is_real: false }
+    Setup { store: Store::Bramble, name, suffix, flags, load: Load::Simulated }
 }
 
 pub const DURABLE: Setup = defaults(Store::Bramble);
@@ -83,6 +100,9 @@ const LAZYTIME: &str = "noatime,lazytime";
 pub type Cases = &'static [(&'static str, &'static [Setup])];
 
 pub const REAL_CASES: Cases = &[(NOATIME, &[real(Store::Bramble), real(Store::Etcd)]), (LAZYTIME, &[real(Store::Bramble)])];
+
+pub const CLUSTER_CASES: Cases =
+    &[(NOATIME, &[member(Store::Bramble), member(Store::Etcd)]), (LAZYTIME, &[member(Store::Bramble), member(Store::Etcd)])];
 
 pub const SIMULATED_CASES: Cases = &[
     (NOATIME, &[DURABLE, WITH_RELAXED, WITH_PACKED, WITH_PAGES, ETCD]),
@@ -107,7 +127,7 @@ pub fn run() -> Missed {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit on open files");
     let mut samples = Samples::create(NAME);
     let mut cases = Vec::new();
-    for (mount, setups) in SIMULATED_CASES.iter().chain(REAL_CASES) {
+    for (mount, setups) in SIMULATED_CASES.iter().chain(CLUSTER_CASES).chain(REAL_CASES) {
         for setup in setups.iter().filter(|setup| wanted(&setup.load(mount))) {
             cases.extend((0..rounds()).map(|round| (setup, mount, round, Case::start(setup, mount, nodes))));
         }
@@ -116,7 +136,7 @@ pub fn run() -> Missed {
     std::thread::scope(|scope| {
         let spawn = |(setup, mount, round, case): (&'static Setup, &'static &str, usize, Case)| {
             scope.spawn(move || {
-                let figures = case.measure(nodes, length);
+                let figures = case.measure(length);
                 Sample { load: setup.load(mount), by: Generator::Light, server: setup.store, round, figures }
             })
         };
@@ -131,6 +151,9 @@ pub fn run() -> Missed {
 struct Case {
     control_plane: Option<ControlPlane>,
     instance: Instance,
+    /// The other members of its cluster.
+    peers: Vec<Server>,
+    nodes: usize,
 }
 
 /// A server on its own device. The fields are in drop order.
@@ -156,7 +179,7 @@ struct Window {
     /// The intended duration.
     length: Duration,
     took: Duration,
-    /// The server's memory at the end.
+    /// The server's memory at the end. Its peak is that of the window.
     memory: Memory,
 }
 
@@ -165,13 +188,16 @@ impl Case {
     fn start(setup: &Setup, mount: &str, nodes: usize) -> Case {
         let device = SlowVolume::mount_with(mount).expect("this benchmark needs root, FUSE and loop devices");
         let mut builder = Server::builder().binary(setup.store.binary()).kubeadm().data_dir(device.volume.path().join("data"));
-        let has_backups = setup.is_real && setup.store == Store::Bramble;
+        let has_backups = setup.load != Load::Simulated && setup.store == Store::Bramble;
         if has_backups {
             builder = builder.installed();
         }
-        let mut server = setup.flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start();
-        let control_plane = setup.is_real.then(|| ControlPlane::start(&server));
-        if setup.is_real {
+        let builder = setup.flags.iter().fold(builder, |builder, flag| builder.flag(*flag));
+        let nodes = if setup.load == Load::Cluster { MEMBERS } else { nodes };
+        let mut peers = if setup.load == Load::Cluster { start_cluster(builder, setup.store) } else { vec![builder.start()] };
+        let mut server = peers.remove(0);
+        let control_plane = (setup.load == Load::Real).then(|| ControlPlane::start(&server));
+        if control_plane.is_some() {
             // This writes a checkpoint. A restart would disturb the control plane.
             server.client().call(&DefragmentRequest {});
         } else {
@@ -187,14 +213,15 @@ impl Case {
             back_up(&server);
         }
         device.volume.settle();
-        Case { control_plane, instance: Instance { store: setup.store, has_backups, server, device } }
+        Case { control_plane, instance: Instance { store: setup.store, has_backups, server, device }, peers, nodes }
     }
 
-    fn measure(mut self, nodes: usize, length: Duration) -> Figures {
+    fn measure(mut self, length: Duration) -> Figures {
         let lead_in = LEAD_IN.min(length);
         let window = std::thread::scope(|scope| {
+            let _elections = (!self.peers.is_empty()).then(|| idle::start_k3s_elections(&self.instance.server));
             if self.control_plane.is_none() {
-                scope.spawn(|| idle::play(&self.instance.server, nodes, lead_in + length));
+                scope.spawn(|| idle::play(&self.instance.server, self.nodes, lead_in + length));
             }
             std::thread::sleep(lead_in);
             self.instance.count(length)
@@ -204,6 +231,24 @@ impl Case {
         }
         self.instance.finish(&window)
     }
+}
+
+/// Starts `first` and its peers, which use the machine's own disk.
+fn start_cluster(first: Builder, store: Store) -> Vec<Server> {
+    let mut members = vec![first.prepare()];
+    let certs = members[0].certs().expect("kubeadm uses TLS").clone();
+    members.extend((1..MEMBERS).map(|_| store.for_kubernetes().certs(certs.clone()).prepare()));
+    let urls = members.iter().enumerate().map(|(n, member)| format!("m{n}=https://127.0.0.1:{}", member.ports().peer));
+    let initial = Vec::from_iter(urls).join(",");
+    for (n, member) in members.iter_mut().enumerate() {
+        member.add_flag(format!("--name=m{n}"));
+        member.add_flag(format!("--initial-cluster={initial}"));
+        member.spawn();
+    }
+    for member in &mut members {
+        member.wait_ready();
+    }
+    members
 }
 
 impl Instance {
@@ -219,6 +264,7 @@ impl Instance {
 
     /// Counts the device's writes for `length`.
     fn count(&self, length: Duration) -> Window {
+        reset_peak(self.server.pid());
         let start = self.counters();
         let started = Instant::now();
         std::thread::sleep(length);
@@ -253,6 +299,7 @@ impl Instance {
             ("shutdown_kb", (stopped.bytes - running.bytes) as f64 / 1e3),
             ("backup_kb", (running.bytes - before_backup.bytes) as f64 / 1e3),
             ("rss_mb", memory.resident as f64 / 1e6),
+            ("peak_mb", memory.peak as f64 / 1e6),
             ("anonymous_mb", memory.anonymous as f64 / 1e6),
             ("minutes", length.as_secs_f64() / 60.0),
         ]
