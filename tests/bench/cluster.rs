@@ -24,8 +24,9 @@ pub fn run() -> Missed {
         let pair = Pair { ours, etcd };
         match target {
             Target::Times(factor) => report.rate(title, pair, *factor),
+            Target::AtMostEtcd if *name == "written" => report.budget(title, pair, etcd),
             Target::AtMostEtcd => report.row(title, pair, Some(etcd)),
-            Target::AtMost(max) => report.row(title, pair, Some(*max)),
+            Target::AtMost(max) => report.budget(title, pair, *max),
         }
     }
     report.note(&format!("medians of {rounds} rounds; the three members share one machine's CPU and disk"));

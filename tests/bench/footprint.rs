@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::RangeRequest;
 
-use super::Missed;
 use super::report::Report;
+use super::{Missed, targets};
 use crate::support::measure::{Figures, Pair, milliseconds, start_idle};
 use crate::support::process::Memory;
 use crate::support::requests::{Revision, key, put};
@@ -153,10 +153,10 @@ pub fn run() -> Missed {
     let size = |field: fn(&Footprint) -> u64| both.map(|footprint| field(footprint) as f64 / 1e6);
     let time = |field: fn(&Footprint) -> Duration| both.map(|footprint| milliseconds(field(footprint)));
     let mut report = Report::new("footprint", "shared by both servers");
-    report.row("RSS, idle, MB", size(|of| of.small.idle), Some(10.0));
-    report.row("fresh data directory, MB on disk", size(|of| of.small.fresh), Some(10.0));
-    report.row("binary, MB", size(|of| of.small.binary), Some(16.0));
-    report.row("SIGKILL to first linearizable read, 10 k keys, ms", time(|of| of.small.start), Some(50.0));
+    report.budget("RSS, idle, MB", size(|of| of.small.idle), targets::IDLE_RSS_MB);
+    report.budget("fresh data directory, MB on disk", size(|of| of.small.fresh), targets::FRESH_DIRECTORY_MB);
+    report.budget("binary, MB", size(|of| of.small.binary), targets::BINARY_MB);
+    report.budget("SIGKILL to first linearizable read, 10 k keys, ms", time(|of| of.small.start), targets::RESTART_MS);
     report.row("SIGKILL to first linearizable read, 1 M revisions, ms", time(|of| of.start_large), Some(2_000.0));
     report.row("  with a cold page cache, ms", time(|of| of.start_large_cold), None);
     report.row("RSS after that start (1 M keys), MB", size(|of| of.memory_large.resident), None);

@@ -4,7 +4,7 @@
 //! the clients on the same cores. `BRAMBLE_BIN` names the binary to measure, and should be the static
 //! release build. `costs` and `profile` use `RELEASE_BIN`.
 //!
-//! A benchmark prints and saves its [`results`], and the exit status is 1 if any missed a target.
+//! A benchmark prints and saves its [`results`], and the exit status is 1 if any missed one of the [`targets`].
 
 mod auth;
 mod background;
@@ -42,6 +42,7 @@ mod store;
 #[path = "../support/mod.rs"]
 mod support;
 mod table;
+mod targets;
 mod throughput;
 mod undo;
 mod wear;

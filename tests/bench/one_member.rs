@@ -4,6 +4,7 @@ use super::footprint::SmallStore;
 use super::loads::{self, Load};
 use super::samples::{Generator, Sample, Samples, rounds};
 use super::store::{Store, interleaved};
+use super::targets::{self, at_most, ratio};
 use super::{Missed, table};
 use crate::support::measure::{env_number, start_idle};
 
@@ -39,7 +40,23 @@ pub fn run() -> Missed {
         samples.add(Sample { load: table::PROCESS.to_owned(), by, server, round, figures });
     }
     samples.save(NAME);
-    Missed::new()
+    missed_targets(&samples)
+}
+
+/// Checks those of a single member's figures that `samples` has.
+pub fn missed_targets(samples: &Samples) -> Missed {
+    let process = |figure, max| at_most(figure, samples.median(table::PROCESS, Generator::Light, Store::Bramble, figure), max);
+    let written = |store: Store| samples.median("put-1000", Generator::Light, store, "written_kb");
+    let peak = samples.sorted("put-1k", Generator::Light, Store::Bramble, "peak_mb").pop();
+    let checks = [
+        at_most("bytes per put, times etcd's", ratio(written(Store::Bramble), written(Store::Etcd)), 1.0),
+        at_most("highest RSS with 1000 writers, MB", peak, targets::BUSY_RSS_MB),
+        process("binary_mb", targets::BINARY_MB),
+        process("idle_mb", targets::IDLE_RSS_MB),
+        process("fresh_mb", targets::FRESH_DIRECTORY_MB),
+        process("start_10k_keys_ms", targets::RESTART_MS),
+    ];
+    checks.into_iter().flatten().collect()
 }
 
 fn load(name: &str, total: Option<u64>) -> Load {

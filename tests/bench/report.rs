@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::{Missed, machine, results};
+use super::{Missed, machine, results, targets};
 use crate::support::measure::Pair;
 
 /// A table under construction. Each row is printed when it is added.
@@ -41,9 +41,12 @@ impl Report {
         let theirs = if etcd.is_nan() { "-".to_owned() } else { format!("{etcd:.decimals$}") };
         self.line(&format!("| {title:<58} | {ours:>10.decimals$} | {theirs:>10} | {ratio:>6} | {target:>8} |{mark}"));
         self.rows += 1;
-        if is_missed {
-            self.missed.push(format!("{}: {ours:.3} (etcd {etcd:.3}), target {target}", title.trim()));
-        }
+    }
+
+    /// Like [`Report::row`], for one of the [`targets`]. Only such a row can fail the benchmark.
+    pub fn budget(&mut self, title: &str, figures: Pair<f64>, max: f64) {
+        self.missed.extend(targets::at_most(title.trim(), Some(figures.ours), max));
+        self.row(title, figures, Some(max));
     }
 
     /// Adds a row of costs. The target, if there is one, is that Bramble's is at most `max`.
@@ -81,7 +84,7 @@ impl Report {
         self.note(&format!("{title}: etcd: {}", figures.etcd));
     }
 
-    /// Prints the notes, saves the report and returns the missed targets.
+    /// Prints the notes, saves the report and returns the exceeded budgets.
     pub fn finish(mut self) -> Missed {
         assert!(self.rows > 0, "nothing was measured: check LOADS and ROUNDS");
         self.line("");

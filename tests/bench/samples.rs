@@ -113,12 +113,17 @@ impl Samples {
 
     /// The median of a figure over all rounds, or `None` if it was never measured.
     pub fn median(&self, load: &str, by: Generator, server: impl Into<Store>, figure: &str) -> Option<f64> {
-        let server = server.into();
+        let found = self.sorted(load, by, server.into(), figure);
+        found.get(found.len() / 2).copied()
+    }
+
+    /// The figure of each round, in ascending order.
+    pub fn sorted(&self, load: &str, by: Generator, server: Store, figure: &str) -> Vec<f64> {
         let of = |sample: &&Sample| sample.load == load && sample.by == by && sample.server == server;
         let mut found: Vec<f64> =
             self.samples.iter().filter(of).filter_map(|sample| sample.figures.get(figure)).copied().collect();
         found.sort_by(f64::total_cmp);
-        found.get(found.len() / 2).copied()
+        found
     }
 
     /// The measured loads, each with its generator.

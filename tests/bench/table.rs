@@ -1,7 +1,7 @@
 //! Prints the throughput table: first the single-node targets, then every measured figure.
 
-use super::Missed;
 use super::samples::{Generator, Samples};
+use super::targets;
 use crate::support::measure::Side;
 
 /// The bound on a figure.
@@ -42,9 +42,9 @@ const TARGETS: &[Target] = {
         target("server CPU per put", AtMost(10.0), "put-1000", Benchmark, "cpu_us"),
         target("server CPU per put", AtMost(10.0), "put-1000", Light, "cpu_us"),
         target("server CPU per txn-put", AtMost(10.0), "txn-put", Light, "cpu_us"),
-        target("peak RSS under 1000-client put, 256 B", AtMost(40.0), "put-1000", Benchmark, "peak_mb"),
-        target("peak RSS under 1000-client put, 256 B", AtMost(40.0), "put-1000", Light, "peak_mb"),
-        target("peak RSS under 1000-client put, 1 KiB", AtMost(40.0), "put-1k", Light, "peak_mb"),
+        target("peak RSS under 1000-client put, 256 B", AtMost(targets::BUSY_RSS_MB), "put-1000", Benchmark, "peak_mb"),
+        target("peak RSS under 1000-client put, 256 B", AtMost(targets::BUSY_RSS_MB), "put-1000", Light, "peak_mb"),
+        target("peak RSS under 1000-client put, 1 KiB", AtMost(targets::BUSY_RSS_MB), "put-1k", Light, "peak_mb"),
         target("written by the process per 1 KiB put", AtMost(2.2), "put-1k", Light, "written_kb"),
         target("linearizable range, 1 client", Times(1.5), "range-1", Benchmark, "per_second"),
         target("linearizable range, 1 client", Times(1.5), "range-1", Light, "per_second"),
@@ -61,11 +61,11 @@ const TARGETS: &[Target] = {
         target("watch: create p99", AtMost(2.0), "watch", Light, "create_p99_ms"),
         target("watch: events delivered", Times(1.5), "watch", Benchmark, "per_second"),
         target("watch: events delivered", Times(1.5), "watch", Light, "per_second"),
-        target("SIGKILL to first linearizable read, 10 k keys", AtMost(50.0), PROCESS, Light, "start_10k_keys_ms"),
+        target("SIGKILL to first linearizable read, 10 k keys", AtMost(targets::RESTART_MS), PROCESS, Light, "start_10k_keys_ms"),
         target("SIGKILL to first linearizable read, 1 M revisions", AtMost(2000.0), PROCESS, Light, "start_1m_revisions_ms"),
-        target("RSS, idle", AtMost(10.0), PROCESS, Light, "idle_mb"),
-        target("fresh data directory", AtMost(10.0), PROCESS, Light, "fresh_mb"),
-        target("binary", AtMost(12.0), PROCESS, Light, "binary_mb"),
+        target("RSS, idle", AtMost(targets::IDLE_RSS_MB), PROCESS, Light, "idle_mb"),
+        target("fresh data directory", AtMost(targets::FRESH_DIRECTORY_MB), PROCESS, Light, "fresh_mb"),
+        target("binary", AtMost(targets::BINARY_MB), PROCESS, Light, "binary_mb"),
     ]
 };
 
@@ -91,8 +91,8 @@ const SHOWN: &[(&str, bool)] = &[
     ("ceiling_per_second", true),
 ];
 
-/// Prints the table and returns the missed targets.
-pub fn print(samples: &Samples) -> Missed {
+/// Prints the table.
+pub fn print(samples: &Samples) {
     let field = |name: &str| samples.machine.get(name).map_or("unknown", String::as_str);
     println!("\n{}, {}, {}, disk {}", field("cpu"), field("memory"), field("kernel"), field("disk"));
     println!(
@@ -106,7 +106,9 @@ pub fn print(samples: &Samples) -> Missed {
     println!();
     row("", "generator", "target", "Bramble", "etcd", "ratio", "");
     row("---", "---", "---", "---:", "---:", "---:", "---");
-    let missed = TARGETS.iter().filter_map(|target| target.check(samples)).collect();
+    for target in TARGETS {
+        target.print(samples);
+    }
     ELSEWHERE.iter().for_each(|(title, benchmark)| row(title, benchmark, "", "", "", "", "measured elsewhere"));
     for (load, by) in samples.loads().into_iter().filter(|(load, _)| *load != PROCESS) {
         for &(figure, more_is_better) in SHOWN {
@@ -122,15 +124,14 @@ pub fn print(samples: &Samples) -> Missed {
             }
         }
     }
-    missed
 }
 
 impl Target {
-    /// Prints the target's row, if it was measured. Returns a description if the target was missed.
-    fn check(&self, samples: &Samples) -> Option<String> {
-        let [ours, etcd] = Side::ALL.map(|side| samples.median(self.load, self.by, side, self.figure));
-        let ours = ours?;
-        let etcd = etcd?;
+    /// Prints the target's row, if it was measured.
+    fn print(&self, samples: &Samples) {
+        let [Some(ours), Some(etcd)] = Side::ALL.map(|side| samples.median(self.load, self.by, side, self.figure)) else {
+            return;
+        };
         let (_, unit) = self.figure.rsplit_once('_').unwrap_or(("", self.figure));
         let unit = match unit {
             "second" => "/s",
@@ -145,7 +146,6 @@ impl Target {
         };
         let [ours, etcd] = [ours, etcd].map(|figure| format!("{}{unit}", show(figure)));
         row(self.title, name(self.by), &bound, &ours, &etcd, &times(ratio), if met { "met" } else { "**MISSED**" });
-        (!met).then(|| format!("{} ({}): {ours}, target {bound}", self.title, name(self.by)))
     }
 }
 

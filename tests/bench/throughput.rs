@@ -6,7 +6,7 @@
 use super::footprint::Footprint;
 use super::samples::{Generator, Sample, Samples, rounds};
 use super::store::Store;
-use super::{Missed, loads, table};
+use super::{Missed, loads, one_member, table};
 use crate::support::measure::{Figures, Side, env_number, milliseconds, wanted};
 
 /// Runs the `throughput` benchmark.
@@ -30,7 +30,8 @@ pub fn run() -> Missed {
         }
     }
     samples.save("throughput");
-    table::print(&samples)
+    table::print(&samples);
+    one_member::missed_targets(&samples)
 }
 
 /// Measures sizes, idle memory and startup times, as the `footprint` benchmark does.

@@ -17,8 +17,8 @@ use bramble::pb::etcdserverpb::DefragmentRequest;
 
 pub use loads::warm_up;
 
-use super::Missed;
 use super::report::Report;
+use super::{Missed, targets};
 use crate::support::measure::{Pair, env_number, env_var};
 use crate::support::process::{Memory, written_by_thread};
 use crate::support::server::Builder;
@@ -237,12 +237,12 @@ pub fn run() -> Missed {
     report.row("1 KiB put, 1000 clients: kB to the device per put", many.map(Wear::kb_per_request), Some(2.2));
     report.row("  write requests per put", many.map(Wear::writes_per_request), None);
     report.row("  flushes per put", many.map(Wear::flushes_per_request), None);
-    report.row("  peak RSS, MB", many.map(|wear| wear.memory.peak as f64 / 1e6), Some(40.0));
+    report.budget("  peak RSS, MB", many.map(|wear| wear.memory.peak as f64 / 1e6), targets::BUSY_RSS_MB);
     let limit = lone.etcd;
     report.row("256-byte put, one client, new store: kB per put", lone, Some(limit));
     report.row("no request at all: kB to the device", Pair::map(&unloaded.written, |bytes| bytes / 1e3), Some(0.0));
-    report.row("  RSS, MB", unloaded.memory.map(|memory| memory.resident as f64 / 1e6), Some(10.0));
-    report.row("fresh data directory, MB on disk", unloaded.fresh_bytes.map(|bytes| bytes / 1e6), Some(10.0));
+    report.budget("  RSS, MB", unloaded.memory.map(|memory| memory.resident as f64 / 1e6), targets::IDLE_RSS_MB);
+    report.budget("fresh data directory, MB on disk", unloaded.fresh_bytes.map(|bytes| bytes / 1e6), targets::FRESH_DIRECTORY_MB);
     report.raw("1 KiB put, 20 a second", &puts);
     report.raw("1 KiB put, 1000 clients", &many);
     report.finish()
@@ -252,7 +252,7 @@ pub fn run() -> Missed {
 fn idle_rows(report: &mut Report, title: &str, wear: &Pair<Wear>) {
     report.row(&format!("{title}: GB to the device a day"), wear.map(Wear::gb_per_day), Some(0.7));
     report.row("  flushes a minute", wear.map(Wear::flushes_per_minute), None);
-    report.row("  RSS, MB", wear.map(|wear| wear.memory.resident as f64 / 1e6), Some(15.0));
+    report.budget("  RSS, MB", wear.map(|wear| wear.memory.resident as f64 / 1e6), targets::IDLE_KUBERNETES_RSS_MB);
     report.note(&format!("{title}, GB a day by writer: Bramble: {}; etcd: {}", wear.ours.by_writer(), wear.etcd.by_writer()));
 }
 

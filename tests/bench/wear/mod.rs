@@ -23,6 +23,7 @@ use super::backup_log::back_up;
 use super::flash::{PAGED, minutes, per_day, warm_up};
 use super::samples::{Generator, Sample, Samples, rounds};
 use super::store::Store;
+use super::targets::{self, at_most};
 use crate::support::Server;
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::measure::slow_volume::{FLASH_PAGE_BYTES, SlowVolume};
@@ -144,7 +145,20 @@ pub fn run() -> Missed {
         threads.into_iter().for_each(|thread| samples.add(thread.join().expect("the load has failed")));
     });
     samples.save(NAME);
-    Missed::new()
+    missed_targets(&samples)
+}
+
+fn missed_targets(samples: &Samples) -> Missed {
+    let limits = [
+        (DURABLE.load(NOATIME), "gb_per_day", targets::IDLE_GB_PER_DAY),
+        (DURABLE.load(NOATIME), "page_gb_per_day", targets::IDLE_PAGE_GB_PER_DAY),
+        (member(Store::Bramble).load(LAZYTIME), "gb_per_day", targets::MEMBER_GB_PER_DAY),
+        (real(Store::Bramble).load(NOATIME), "rss_mb", targets::IDLE_KUBERNETES_RSS_MB),
+    ];
+    let check = |(load, figure, max): (String, &str, f64)| {
+        at_most(&format!("{load}, {figure}"), samples.median(&load, Generator::Light, Store::Bramble, figure), max)
+    };
+    limits.into_iter().filter_map(check).collect()
 }
 
 /// A running setup. Without a control plane, its load is simulated. The fields are in drop order.

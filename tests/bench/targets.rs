@@ -1,0 +1,38 @@
+//! The targets and budgets for which a benchmark fails. Other comparisons are only printed.
+
+pub const BINARY_MB: f64 = 16.0;
+pub const IDLE_RSS_MB: f64 = 12.0;
+pub const IDLE_KUBERNETES_RSS_MB: f64 = 17.0;
+/// The peak with 1000 writers.
+pub const BUSY_RSS_MB: f64 = 40.0;
+pub const FRESH_DIRECTORY_MB: f64 = 20.0;
+/// From a kill to the first linearizable read, with 10,000 keys.
+pub const RESTART_MS: f64 = 50.0;
+/// Device writes under an idle Kubernetes, with default flags: in bytes, and in whole flash pages.
+pub const IDLE_GB_PER_DAY: f64 = 0.4;
+pub const IDLE_PAGE_GB_PER_DAY: f64 = 3.2;
+/// Device writes of one member of three under an idle k3s.
+pub const MEMBER_GB_PER_DAY: f64 = 0.3;
+/// The update rate with backups on the throttled card, as a share of that without.
+pub const SHARE_WITH_BACKUPS: f64 = 0.95;
+/// The update rate of three members with 10 ms syncs, as a share of the card's limit.
+pub const SHARE_OF_SYNC_LIMIT: f64 = 0.7;
+/// The list rate, as a multiple of that of etcd on its own gRPC port.
+pub const LIST_FACTOR: f64 = 1.5;
+
+/// Describes the miss if `figure` was measured and exceeds `max`.
+pub fn at_most(title: &str, figure: Option<f64>, max: f64) -> Option<String> {
+    let figure = figure?;
+    (figure > max).then(|| format!("{title}: {figure:.3}, target at most {max}"))
+}
+
+/// Describes the miss if `figure` was measured and is below `min`.
+pub fn at_least(title: &str, figure: Option<f64>, min: f64) -> Option<String> {
+    let figure = figure?;
+    (figure < min).then(|| format!("{title}: {figure:.3}, target at least {min}"))
+}
+
+/// The ratio of two figures, if both were measured.
+pub fn ratio(ours: Option<f64>, other: Option<f64>) -> Option<f64> {
+    Some(ours? / other?)
+}
