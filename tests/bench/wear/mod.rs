@@ -9,6 +9,7 @@
 //! interval of an idle Bramble's checkpoints. A backup is measured likewise, and counted twice a day.
 
 pub mod idle;
+mod locked;
 mod periodic;
 pub mod switch;
 mod writeback;
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 use bramble::pb::etcdserverpb::DefragmentRequest;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use self::locked::LockedFile;
 use super::Missed;
 use super::backup_log::back_up;
 use super::flash::{PAGED, minutes, per_day, warm_up};
@@ -25,9 +27,9 @@ use super::samples::{Generator, Sample, Samples, rounds};
 use super::store::Store;
 use super::targets::{self, at_most};
 use crate::support::Server;
+use crate::support::corruption::db_path;
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::measure::slow_volume::{FLASH_PAGE_BYTES, SlowVolume};
-use crate::support::measure::usage::reset_peak;
 use crate::support::measure::{Figures, env_number, wanted};
 use crate::support::process::Memory;
 use crate::support::server::Builder;
@@ -127,6 +129,7 @@ pub fn run() -> Missed {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit on open files");
     let mut samples = Samples::create(NAME);
+    let _binaries = [Store::Bramble, Store::Etcd].map(|store| LockedFile::new(&store.binary()));
     let mut cases = Vec::new();
     for (mount, setups) in SIMULATED_CASES.iter().chain(CLUSTER_CASES).chain(REAL_CASES) {
         for setup in setups.iter().filter(|setup| wanted(&setup.load(mount))) {
@@ -193,7 +196,7 @@ struct Window {
     /// The intended duration.
     length: Duration,
     took: Duration,
-    /// The server's memory at the end. Its peak is that of the window.
+    /// The server's memory at the end.
     memory: Memory,
 }
 
@@ -233,6 +236,7 @@ impl Case {
     fn measure(mut self, length: Duration) -> Figures {
         let lead_in = LEAD_IN.min(length);
         let window = std::thread::scope(|scope| {
+            let _database = LockedFile::new(&db_path(self.instance.server.data_dir()));
             let _elections = (!self.peers.is_empty()).then(|| idle::start_k3s_elections(&self.instance.server));
             if self.control_plane.is_none() {
                 scope.spawn(|| idle::play(&self.instance.server, self.nodes, lead_in + length));
@@ -278,7 +282,6 @@ impl Instance {
 
     /// Counts the device's writes for `length`.
     fn count(&self, length: Duration) -> Window {
-        reset_peak(self.server.pid());
         let start = self.counters();
         let started = Instant::now();
         std::thread::sleep(length);
@@ -313,7 +316,6 @@ impl Instance {
             ("shutdown_kb", (stopped.bytes - running.bytes) as f64 / 1e3),
             ("backup_kb", (running.bytes - before_backup.bytes) as f64 / 1e3),
             ("rss_mb", memory.resident as f64 / 1e6),
-            ("peak_mb", memory.peak as f64 / 1e6),
             ("anonymous_mb", memory.anonymous as f64 / 1e6),
             ("minutes", length.as_secs_f64() / 60.0),
         ]
