@@ -45,6 +45,14 @@ Run: rustup toolchain install $build_std_rustc && export RUSTUP_TOOLCHAIN=$build
     export CARGO_UNSTABLE_BUILD_STD_FEATURES=
 }
 
+# Links with Rust's own linker, and with the C library that comes with the standard library. Zig's driver rejects most linker options.
+link_with_rust_lld() {
+    [ -d "$musl" ] || fail "$target needs rustup's standard library. Check why this fails: rustup target add $target"
+    flags="$flags -Clinker=rust-lld -Clink-arg=--no-dynamic-linker -L$musl"
+    for object in rcrt1 crti crtbeginS crtendS crtn; do flags="$flags -Clink-arg=$musl/$object.o"; done
+    [ "$profile" != release ] || flags="$flags -Csymbol-mangling-version=v0 -Clink-arg=-Tcross/cold-code.ld"
+}
+
 [ "$(uname -s)" = Linux ] || fail "this build needs Linux. On $(uname -s), use a Linux virtual machine or container"
 command -v rustup >/dev/null || fail "rustup is missing: it installs the standard library for $target (https://rustup.rs)"
 mkdir -p "$out/cross"
@@ -77,15 +85,14 @@ export CARGO_PROFILE_DEV_OPT_LEVEL=0
 flags="$flags -Clink-self-contained=no -Clink-arg=-pie"
 case $target in
 x86_64-*)
-    # This binary is the largest. A profiler needs the tables.
-    [ "$profile" != release ] || flags="$flags -Clink-arg=-Wl,-T,cross/no-unwind.ld"
+    link_with_rust_lld
+    # This binary is the largest. A profiler needs the unwind tables, and each function under its own name.
+    [ "$profile" != release ] || flags="$flags -Clink-arg=-Tcross/no-unwind.ld -Clink-arg=--icf=all -Clink-arg=--pack-dyn-relocs=relr"
     ;;
 aarch64-*)
-    # The Cortex-A53 (Pi 3, Zero 2) needs the linker's workaround for erratum 843419, which Zig's driver does not offer. Rust's own
-    # linker does, and uses the C library that comes with the standard library.
-    [ -d "$musl" ] || fail "ARM64 needs rustup's standard library. Check why this fails: rustup target add $target"
-    flags="$flags -Clinker=rust-lld -Clink-arg=--fix-cortex-a53-843419 -Clink-arg=--no-dynamic-linker -L$musl"
-    for object in rcrt1 crti crtbeginS crtendS crtn; do flags="$flags -Clink-arg=$musl/$object.o"; done
+    link_with_rust_lld
+    # The Cortex-A53 (Pi 3, Zero 2) needs the linker's workaround for erratum 843419.
+    flags="$flags -Clink-arg=--fix-cortex-a53-843419"
     ;;
 esac
 

@@ -1,6 +1,6 @@
 //! The heap of static builds: dlmalloc, with a way to return free pages to the kernel.
 //!
-//! Zig's libc, which `cross/build.sh` links for most targets, never frees blocks under 32 KiB and keeps each size
+//! Zig's libc, which `cross/build.sh` links for 32-bit ARM, never frees blocks under 32 KiB and keeps each size
 //! class separate, so a burst would hold its memory forever. LMDB is written in C and still uses
 //! that allocator; it retains at most the dirty pages that Cargo.toml allows it.
 
