@@ -149,7 +149,7 @@ impl FileJob {
         let path = Name::Spare(number).path(&self.dir);
         let intact = self.disk.open(&from).ok().filter(|file| file.len().is_ok_and(|len| len == segment.len));
         let Some(file) = intact else { return self.remove(segment).map(|()| None) };
-        if self.fill == Fill::Written && !self.no_fsync {
+        if !self.no_fsync {
             fill_gaps(&*file).map_err(|error| failed("write", &from, &error))?;
         }
         self.disk.rename(&from, &path).map_err(|error| failed("rename", &from, &error))?;
@@ -182,7 +182,7 @@ pub(super) fn create(disk: &dyn Disk, path: &Path, len: u64, fill: Fill, no_fsyn
     Ok(file)
 }
 
-/// Writes the blocks that the frames of an allocated segment have left out.
+/// Writes the blocks that the frames of an allocated segment have left out, so that its reuse changes no metadata.
 fn fill_gaps(file: &dyn File) -> io::Result<()> {
     let gaps = file.unwritten();
     for gap in &gaps {
@@ -220,7 +220,7 @@ pub(super) struct Pool {
     /// The newest released segments, which the previous checkpoint needs, and the time of their release.
     held: VecDeque<(Closed, Duration)>,
     next_number: u64,
-    /// The fill that suits the current load.
+    /// The fill of new spares, which suits the current load.
     fill: Fill,
     /// Whether a file job is outstanding.
     job_outstanding: bool,
