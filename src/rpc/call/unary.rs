@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
+use futures_lite::future::yield_now;
 use futures_util::{Stream, StreamExt};
 
 use super::{CallReport, CallResources, OpenCall};
@@ -133,6 +134,7 @@ async fn send_chunks(
                 }
             }
         };
+        let is_first = prefix.is_some();
         let chunk = unless_client_gone(sender, pieces.next()).await?;
         let at_end = chunk.is_none();
         let chunk = chunk.unwrap_or_default();
@@ -152,6 +154,10 @@ async fn send_chunks(
         }
         if at_end {
             return Ok(if left == 0 { Ok(()) } else { Err("the response is shorter than its declared length") });
+        }
+        // The connection then writes this chunk, and the client reads it while the next one is produced. The first may be only a header.
+        if !is_first && left > 0 {
+            yield_now().await;
         }
     }
 }
