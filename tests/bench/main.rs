@@ -75,7 +75,6 @@ const BENCHMARKS: &[Benchmark] = &[
     ("auth", auth::run, "Rates of authenticated puts and ranges beside unauthenticated ones (LOADS, ROUNDS, TOTAL)"),
     ("gateway", gateway::run, "Rates of JSON puts and ranges over HTTP/1.1 (LOADS, ROUNDS, TOTAL)"),
     ("growth", growth::run, "Costs by value size and by number of clients, keys and watchers (LOADS, ROUNDS)"),
-    ("charts", growth::draw_charts, "Redraw docs/img/growth-*.svg from the stored growth results"),
     ("flash", flash::run, "Device writes per put; needs root (MINUTES, MOUNT)"),
     ("flash-kube", flash::kube::run, "Device writes under an idle Kubernetes control plane; needs root (MINUTES, MOUNT)"),
     ("slow-disk", slow_disk::run, "Latency while each flush takes 20 to 500 ms; needs root (LENGTH)"),

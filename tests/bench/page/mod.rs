@@ -102,7 +102,6 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "cluster-wear" => tables::wear_table(measured, wear::CLUSTER_CASES),
         "wear" => tables::wear(measured),
         "k3s-switch" => tables::k3s_switch(&measured.k3s_switch),
-        "growth" => tables::growth(),
         "bad-board" => reports::bad_board(),
         _ => reports::table(name),
     }

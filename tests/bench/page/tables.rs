@@ -199,12 +199,3 @@ pub fn k3s_switch(samples: &Samples) -> Option<String> {
     let version = samples.machine.get("kubernetes")?;
     Some(format!("{text}All columns ran at once with {version}, and their wear was measured for {minutes} minutes.\n"))
 }
-
-pub fn growth() -> Option<String> {
-    let samples = Samples::stored("growth");
-    let start = |keys: u32, store| samples.median(&format!("keys-{keys}"), Generator::Light, store, "start_ms");
-    let [ours, etcd] = BOTH.map(|store| Some(start(1_000_000, store)? / start(10_000, store)?));
-    let text =
-        format!("From 10,000 to a million keys, Bramble's startup time grows {:.0}-fold and etcd's {:.0}-fold.\n", ours?, etcd?);
-    with_provenance(&text, "growth", &samples)
-}

@@ -1,11 +1,8 @@
-//! Measures how costs grow with the value size and with the number of clients, keys and watchers,
-//! and draws the curves into `docs/img/growth-*.svg`.
+//! Measures how costs grow with the value size and with the number of clients, keys and watchers.
 //!
 //! The target is that no cost grows faster than etcd's. A cost *grows faster* if, from the smallest
 //! to the largest step, both its factor and its absolute increase exceed etcd's. The factor alone
 //! would penalise the server that starts low, and the increase alone the one that starts high.
-
-mod plot;
 
 use std::time::Duration;
 
@@ -18,14 +15,13 @@ use crate::support::Server;
 use crate::support::load::{Keys, LoadSpec, Puts, Watchers, Watches, Workload, fill, fill_for};
 use crate::support::measure::{Figures, Side, wanted};
 use crate::support::process::Memory;
-use plot::{Curve, Panel};
 
 /// A parameter that is scaled up in steps.
 struct Quantity {
     name: &'static str,
     label: &'static str,
     steps: &'static [u64],
-    /// The name and the title of each figure that is checked and drawn.
+    /// The name and the title of each figure that is checked.
     costs: &'static [(&'static str, &'static str)],
     /// Measures a fresh server at one step.
     measure: fn(&mut Server, u64) -> Figures,
@@ -74,22 +70,11 @@ pub fn run() -> Missed {
             }
         }
     }
-    let is_stored = samples.save("growth");
+    samples.save("growth");
     println!("\n| cost | quantity | Bramble | factor | etcd | factor | |\n|---|---|---:|---:|---:|---:|---|");
     for quantity in QUANTITIES {
         quantity.print(&samples);
     }
-    // The charts always show the stored results.
-    if is_stored {
-        draw_charts();
-    }
-    Missed::new()
-}
-
-/// Draws the charts from the stored results, without measuring.
-pub fn draw_charts() -> Missed {
-    let samples = Samples::stored("growth");
-    QUANTITIES.iter().for_each(|quantity| quantity.draw(&samples));
     Missed::new()
 }
 
@@ -128,25 +113,6 @@ impl Quantity {
                 factor(etcd)
             );
         }
-    }
-
-    /// Writes the chart of this quantity, with one panel per cost.
-    fn draw(&self, samples: &Samples) {
-        let curve = |side, name, cost: &str| Curve { name, points: self.curve(samples, side, cost) };
-        let panel = |(cost, title): &(&str, &str)| Panel {
-            title: (*title).to_owned(),
-            x_label: self.label,
-            curves: [curve(Side::Bramble, "Bramble", cost), curve(Side::Etcd, "etcd 3.7.3", cost)],
-        };
-        let panels: Vec<Panel> = self.costs.iter().map(panel).collect();
-        let is_complete = panels.iter().flat_map(|panel| &panel.curves).all(|curve| curve.points.len() >= 2);
-        assert!(is_complete, "cannot draw the {} chart: samples are missing; run the growth benchmark", self.name);
-        let title = format!("Costs by {}: {}, {}", self.label, samples.machine["date"], samples.machine["commit"]);
-        let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/img");
-        std::fs::create_dir_all(&dir).unwrap();
-        let path = dir.join(format!("growth-{}.svg", self.name));
-        plot::draw(&path, &title, &panels).unwrap_or_else(|error| panic!("cannot draw {}: {error}", path.display()));
-        println!("wrote {}", path.display());
     }
 }
 
