@@ -16,7 +16,7 @@ use super::wear::Setup;
 use super::{Missed, card, kubernetes, one_member, restart, results, wear};
 
 const FILES: [&str; 2] = ["docs/performance.md", "README.md"];
-const CHART: &str = "docs/img/kubernetes.svg";
+const CHART: &str = "docs/img/switch.svg";
 const START: &str = "<!-- generated: ";
 const END: &str = "<!-- end -->";
 
@@ -44,10 +44,6 @@ impl Measured {
         self.restart.median(restart::NAME, Generator::Light, store, figure)
     }
 
-    fn one_member(&self, load: &str, store: Store, figure: &str) -> Option<f64> {
-        self.one_member.median(load, Generator::Light, store, figure)
-    }
-
     fn wear(&self, setup: &Setup, mount: &str, figure: &str) -> Option<f64> {
         self.wear.median(&setup.load(mount), Generator::Light, setup.store, figure)
     }
@@ -70,7 +66,7 @@ pub fn run() -> Missed {
         println!("wrote {}", path.display());
     }
     let path = results::document(CHART);
-    chart::draw(&path, &measured).unwrap_or_else(|error| panic!("cannot draw {}: {error}", path.display()));
+    chart::draw(&path, &measured.k3s_switch).unwrap_or_else(|error| panic!("cannot draw {}: {error}", path.display()));
     println!("wrote {}", path.display());
     Missed::new()
 }

@@ -110,15 +110,6 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
     ),
 ];
 
-/// The README's row from the `failover` benchmark.
-pub fn silent_leader() -> Option<Vec<String>> {
-    row(
-        &read("failover")?,
-        &("Writes pause when the leader goes silent (SIGSTOP), ms", &["SIGSTOP to the next put, retried"]),
-        BOTH,
-    )
-}
-
 /// The block of the `bad-board` benchmark, which has three rows of the report in each of its own.
 pub fn bad_board() -> Option<String> {
     let report = read(bad_board::NAME)?;

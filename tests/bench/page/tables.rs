@@ -1,6 +1,6 @@
 //! The blocks that are computed from samples.
 
-use super::{Measured, markdown, provenance, reports};
+use super::{Measured, markdown, provenance};
 use crate::card::{self, Profile, Scenario};
 use crate::samples::{Generator, Samples};
 use crate::store::Store;
@@ -25,28 +25,22 @@ fn with_provenance(table: &str, benchmark: &str, samples: &Samples) -> Option<St
     Some(format!("{table}\n{}", provenance(benchmark, &samples.machine, samples.rounds())?))
 }
 
-/// The README's summary.
+/// The README's comparison with k3s's own stores.
 pub fn headline(measured: &Measured) -> Option<String> {
-    let process = |figure| move |store| measured.one_member(PROCESS, store, figure);
-    let wear = |figure| move |store| measured.wear(&wear::real(store), wear::NOATIME, figure);
+    let stores = [Store::Bramble, Store::Kine, Store::Etcd, Store::T4];
+    let card = |scenario: Scenario| move |store| measured.card(&scenario.name(Profile::Throttled), store, "update_rate");
+    let idle = |title: &str, name| -> Option<Vec<String>> {
+        let cell = |setup| switch::figure(&measured.k3s_switch, setup, name).map(show);
+        let ours = format!("{} ({})", cell(Setup::Durable)?, cell(Setup::LowWear)?);
+        Some(vec![title.to_owned(), ours, cell(Setup::Before)?, cell(Setup::Etcd)?, cell(Setup::T4)?])
+    };
     let rows = [
-        row("Puts a second from 1000 clients of etcd's `benchmark`", &BOTH, |store| {
-            measured.one_member.median("put-1000", Generator::Benchmark, store, "per_second")
-        }),
-        row("Kubernetes updates a second on a simulated SD card", &BOTH, |store| {
-            measured.card(&Scenario::OneMember.name(Profile::Throttled), store, "update_rate")
-        }),
-        row("The same on a fast disk, with etcd's faster `--listen-client-http-urls`", &BOTH, |store| {
-            measured.kubernetes(if store == Store::Etcd { Store::EtcdGrpcOnly } else { store }, "update_rate")
-        }),
-        row("Device writes under an idle Kubernetes control plane, GB a day", &BOTH, wear("gb_per_day")),
-        row("Device flushes a minute meanwhile", &BOTH, wear("flushes_per_minute")),
-        reports::silent_leader(),
-        row("Memory (RSS), idle, MB", &BOTH, process("idle_mb")),
-        row("Restart after SIGKILL, 10,000 keys, warm cache, ms", &BOTH, process("start_10k_keys_ms")),
-        row("Binary, MB", &BOTH, process("binary_mb")),
+        idle("Idle: GB written a day", "gb_per_day")?,
+        idle("Idle: flushes a minute", "flushes_per_minute")?,
+        row("Updates a second on a simulated SD card, 32 writers", &stores, card(Scenario::OneMember))?,
+        row("The same with one writer", &stores, card(Scenario::LoneWriter))?,
     ];
-    by_store(&BOTH, rows)
+    Some(markdown(&["", "Bramble (with `--low-wear`)", "SQLite", "etcd", "t4"], 1, &rows))
 }
 
 pub fn kubernetes(measured: &Measured) -> Option<String> {
@@ -142,7 +136,7 @@ pub fn real_wear(measured: &Measured) -> Option<String> {
     let version = measured.wear.machine.get("kubernetes")?;
     let rss = |store| measured.wear(&wear::real(store), wear::NOATIME, "rss_mb").map(show);
     Some(format!(
-        "{}\nMeasured with {version}, in the same run as the next table. At its end, Bramble's RSS was {} MB, and etcd's {} MB.\n",
+        "{}\nMeasured with {version}, in the same run as the next tables. At its end, Bramble's RSS was {} MB, and etcd's {} MB.\n",
         wear_table(measured, wear::REAL_CASES)?,
         rss(Store::Bramble)?,
         rss(Store::Etcd)?

@@ -24,28 +24,28 @@ const MAX_REQUEST_BYTES: &str = "--max-request-bytes=2101248";
 pub enum Setup {
     /// k3s's default: kine on SQLite.
     Before,
-    /// kine on t4, for which k3s holds all its elections.
+    /// k3s's embedded etcd.
+    Etcd,
+    /// kine on t4.
     T4,
     /// After `switch --tls --low-wear`.
     LowWear,
     /// After `switch --yes`.
     Durable,
-    /// After the switch of release 0.4.0, which set only k3s's endpoint.
-    EndpointOnly,
 }
 
 impl Setup {
     /// All setups, in the order of the table's columns.
-    pub const ALL: [Setup; 5] = [Setup::Before, Setup::T4, Setup::LowWear, Setup::Durable, Setup::EndpointOnly];
+    pub const ALL: [Setup; 5] = [Setup::Before, Setup::Etcd, Setup::T4, Setup::LowWear, Setup::Durable];
 
     /// The name of the load in the samples.
     pub fn load(self) -> &'static str {
         match self {
             Setup::Before => "before",
+            Setup::Etcd => "etcd",
             Setup::T4 => "t4",
             Setup::LowWear => "low-wear",
             Setup::Durable => "durable",
-            Setup::EndpointOnly => "endpoint-only",
         }
     }
 
@@ -53,10 +53,10 @@ impl Setup {
     pub fn title(self) -> &'static str {
         match self {
             Setup::Before => "Before: SQLite",
+            Setup::Etcd => "Before: etcd",
             Setup::T4 => "Before: t4",
             Setup::LowWear => "`switch --tls --low-wear`",
             Setup::Durable => "`switch --yes`",
-            Setup::EndpointOnly => "Switched by 0.4.0",
         }
     }
 
@@ -64,14 +64,15 @@ impl Setup {
     pub fn store(self) -> Store {
         match self {
             Setup::Before => Store::Kine,
+            Setup::Etcd => Store::Etcd,
             Setup::T4 => Store::T4,
-            Setup::LowWear | Setup::Durable | Setup::EndpointOnly => Store::Bramble,
+            Setup::LowWear | Setup::Durable => Store::Bramble,
         }
     }
 
     /// Whether k3s reaches the store through kine's socket.
     pub fn uses_kine(self) -> bool {
-        self.store() != Store::Bramble
+        matches!(self, Setup::Before | Setup::T4)
     }
 
     /// Starts the store on a new device.
@@ -81,6 +82,7 @@ impl Setup {
         let builder = Server::builder().binary(self.store().binary()).data_dir(device.volume.path().join("data"));
         let server = match self {
             Setup::Before => start_kine(builder, KineDriver::Sqlite("NORMAL")),
+            Setup::Etcd => builder.security(Security::Mutual).flag("--snapshot-count=10000").start(),
             Setup::T4 => start_kine(builder, KineDriver::T4),
             Setup::LowWear => {
                 let relaxed =
@@ -88,9 +90,8 @@ impl Setup {
                 relaxed.security(Security::Mutual).flag(MAX_REQUEST_BYTES).start()
             }
             Setup::Durable => builder.installed().flag(MAX_REQUEST_BYTES).start(),
-            Setup::EndpointOnly => builder.installed().start(),
         };
-        Instance { store: self.store(), has_backups: !self.uses_kine(), server, device }
+        Instance { store: self.store(), has_backups: self.store() == Store::Bramble, server, device }
     }
 
     /// The URL of the store that [`Setup::start_store`] started.
@@ -108,7 +109,7 @@ impl Setup {
                 plane.start_controllers_without_election();
                 plane.start_election("k3s", &election_flags(ELECTION_ENV));
             }
-            Setup::T4 | Setup::EndpointOnly => {
+            Setup::Etcd | Setup::T4 => {
                 plane.start_controllers();
                 plane.start_election("k3s", &election_flags(DEFAULT_ELECTION_ENV));
                 plane.start_election("k3s-cloud-controller-manager", &[]);
