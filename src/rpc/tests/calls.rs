@@ -272,6 +272,20 @@ fn chunked_response_is_one_message() {
 }
 
 #[test]
+fn connection_gets_a_turn_between_chunks() {
+    let rig = Rig::new();
+    let client = rig.client();
+    let _call = rig.executor.spawn(async move { client.call("Big", &[b's'; 10]).await });
+    let produced = || rig.services.produced.load(Ordering::SeqCst);
+    while produced() == 0 {
+        assert!(rig.executor.try_tick());
+    }
+    assert_eq!(produced(), 2);
+    rig.settle();
+    assert_eq!(produced(), 10);
+}
+
+#[test]
 fn wrong_total_length_resets_the_stream() {
     let rig = Rig::new();
     let client = rig.client();

@@ -77,13 +77,14 @@ impl Services for TestServices {
                     let _counted = DropCounter(self.dropped.clone());
                     std::future::pending().await
                 }
-                // One chunk per request byte. The request "x" declares one byte more than it sends.
+                // One chunk per request byte. The request "x" declares one byte more than it sends. With "s", the chunks are small.
                 "Big" => {
                     let count = message.len();
-                    let total = (count * CHUNK_BYTES) as u32 + u32::from(&message[..] == b"x");
+                    let bytes = if message.starts_with(b"s") { 100 } else { CHUNK_BYTES };
+                    let total = (count * bytes) as u32 + u32::from(&message[..] == b"x");
                     let pieces = stream::iter(0..count).map(move |number| {
                         self.produced.fetch_add(1, Ordering::SeqCst);
-                        Bytes::from(vec![number as u8; CHUNK_BYTES])
+                        Bytes::from(vec![number as u8; bytes])
                     });
                     Ok(UnaryResponse::Pieces { total, reserve: 64 << 10, pieces: Box::pin(pieces) })
                 }
