@@ -143,14 +143,17 @@ impl FileJob {
         written
     }
 
-    /// Returns `None` if corruption has removed or truncated the file.
+    /// Returns `None` if corruption has removed or truncated the file, or if it cannot be written.
     fn recycle(&self, segment: Closed, number: u64) -> Result<Option<Spare>, AppendError> {
         let from = Name::Segment(segment.sequence).path(&self.dir);
         let path = Name::Spare(number).path(&self.dir);
         let intact = self.disk.open(&from).ok().filter(|file| file.len().is_ok_and(|len| len == segment.len));
         let Some(file) = intact else { return self.remove(segment).map(|()| None) };
-        if !self.no_fsync {
-            fill_gaps(&*file).map_err(|error| failed("write", &from, &error))?;
+        if !self.no_fsync
+            && let Err(error) = fill_gaps(&*file)
+        {
+            log::warn!(path:% = from.display(), error:%; "cannot recycle a WAL segment; removing it");
+            return self.remove(segment).map(|()| None);
         }
         self.disk.rename(&from, &path).map_err(|error| failed("rename", &from, &error))?;
         Ok(Some(Spare { path, file, len: segment.len }))
