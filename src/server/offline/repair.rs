@@ -26,6 +26,9 @@ use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
 use crate::wal::{Checkpointed, Identity, Recovered, Wal};
 
+/// The largest WAL that is replayed onto an empty store, in memory, if a backup can be rolled forward instead.
+const MAX_REPLAYED_BYTES: u64 = 128 << 20;
+
 /// How far the member is known to have come, from the traces in its checkpoint file.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Reached {
@@ -75,7 +78,8 @@ pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_
     let mut owner = None;
     let mut lack_of_space = None;
     // The last attempt starts from an empty store.
-    for commit in commits.iter().map(Some).chain([None]) {
+    let empty_store = if repair.prefers_backup() { None } else { Some(None) };
+    for commit in commits.iter().map(Some).chain(empty_store) {
         // Everything that can be checked without a copy of the rows comes first, to spare a failing card those writes.
         let Some((stored, bytes)) = unless_corrupt(repair.survey(commit))? else { continue };
         owner = owner.or(stored.identity);
@@ -112,6 +116,14 @@ struct Repair<'a> {
 }
 
 impl Repair<'_> {
+    /// Whether the member has an anchored backup, and has pinned more of the WAL for it than a replay may hold in memory.
+    fn prefers_backup(&self) -> bool {
+        let files = fs::read_dir(self.wal_root).into_iter().flatten().flatten();
+        let segments = files.filter(|file| file.file_name().to_str().is_some_and(Wal::is_overwritten_name));
+        let bytes: u64 = segments.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+        bytes > MAX_REPLAYED_BYTES && DataDir::of_member(self.member).anchor().exists()
+    }
+
     /// Verifies `commit`. Returns its metadata, and the size of its rows in bytes.
     fn survey(&self, commit: Option<&Commit<'_>>) -> Result<(Stored, u64), Fault> {
         let Some(commit) = commit else { return Ok((Stored::default(), 0)) };

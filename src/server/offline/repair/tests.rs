@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_lite::future::block_on;
 
-use super::repair_checkpoint;
+use super::{MAX_REPLAYED_BYTES, repair_checkpoint};
 use crate::backend::Backend;
 use crate::config::{self, Command, Program};
 use crate::host::Host;
@@ -173,4 +173,14 @@ fn repair_never_goes_back_in_time() {
     fs::write(sample.segment(), &sample.earlier_wal).unwrap();
     assert!(!sample.survives(false, corrupt_last_row));
     assert!(!sample.survives(true, |db| db.fill(0x55)));
+}
+
+#[test]
+fn long_wal_is_left_to_the_anchored_backup() {
+    let sample = Sample::new(true);
+    let ruin_rows = |db: &mut Vec<u8>| db[2 * page_bytes()..].fill(0xff);
+    fs::File::create(sample.path("wal/00000000000000ff.spare")).unwrap().set_len(MAX_REPLAYED_BYTES).unwrap();
+    assert!(sample.survives(false, ruin_rows));
+    fs::write(sample.path("anchor"), "").unwrap();
+    assert!(!sample.survives(false, ruin_rows));
 }
