@@ -438,7 +438,8 @@ impl Wal {
         let now = self.host.clock.now();
         self.review_pin(now);
         let wanted = self.current.end >= self.current.header.len / 2;
-        // An explicit page size promises that a destroyed page loses nothing, and the journal's commits share their pages.
+        // Syncs in allocated blocks rely on the file system's journal. An explicit page size opts out of that, because it
+        // may turn the precautions after a power cut off.
         if wanted && self.folds {
             self.pool.set_fill(self.syncs.best_fill());
         }
