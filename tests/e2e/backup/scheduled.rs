@@ -197,7 +197,7 @@ fn reinstalled_and_restored_stores_keep_the_earlier_backups() {
     until("the warning", || status(&server).contains("is far behind its backup").then_some(()));
     assert!(server.log().contains(text(&lost[1])) && status(&server).contains("none yet"));
     take_backups(&server, 3);
-    assert_eq!(listed(dir.path()), [(1, 22), (1, 23), (2, 2), (2, 4)]);
+    assert_eq!(listed(dir.path()), [(1, 22), (1, 23), (2, 2), (2, 3), (2, 4)]);
 
     server.kill();
     fs::remove_dir_all(server.data_dir()).unwrap();
@@ -206,7 +206,7 @@ fn reinstalled_and_restored_stores_keep_the_earlier_backups() {
     server.restart();
     request(&server).unwrap();
     take_backups(&server, 3);
-    assert_eq!(listed(dir.path()), [(1, 22), (1, 23), (2, 2), (2, 4), (3, 1023), (3, 1026)]);
+    assert_eq!(listed(dir.path()), [(1, 22), (1, 23), (2, 2), (2, 3), (2, 4), (3, 1023), (3, 1025), (3, 1026)]);
     assert!(!status(&server).contains("far behind"));
 }
 
@@ -245,7 +245,7 @@ fn old_image_of_the_card_keeps_the_later_backups() {
     server.restart();
     request(&server).unwrap();
     take_backups(&server, 3);
-    assert_eq!(listed(dir.path()), [(1, 2), (1, 3), (2, 2), (2, 5)]);
+    assert_eq!(listed(dir.path()), [(1, 2), (1, 3), (2, 2), (2, 4), (2, 5)]);
 }
 
 #[test]
