@@ -246,10 +246,11 @@ impl Files {
         returning.extend(self.variables.iter().map(|(name, value)| format!("your {} ({value})", setting_name(name))));
         let mut renamed = paths(|action| matches!(action, FileAction::Replace));
         renamed.extend(self.outdated.iter().map(|dir| dir.display().to_string()));
+        let saved = paths(|action| matches!(action, FileAction::Extract));
         let lists = [
             ("Putting back".to_owned(), returning),
             (format!("Keeping what is in the way as *.{KEPT_EXTENSION}N"), renamed),
-            (format!("Saving for you to put back, below {OTHER_FILES}"), paths(|action| matches!(action, FileAction::Extract))),
+            ("Saving for you to put back".to_owned(), saved.iter().map(|path| format!("{OTHER_FILES}{path}")).collect()),
         ];
         let sentences = Vec::from_iter(
             lists.iter().filter(|(_, list)| !list.is_empty()).map(|(words, list)| format!("{words}: {}", list.join(", "))),

@@ -168,7 +168,7 @@ fn system_restore_puts_back_only_kubernetes_files() {
     board.run("bramble restore /mnt/usb --yes").failure(1, "--identity");
     let restore = "bramble restore /mnt/usb/bramble/board-00*.db.gz.age --identity key.txt --yes";
     board.ok(&format!("{restore} --no-files --no-resume; test ! -e /etc/kubernetes"));
-    board.prints(restore, &["Putting back: /etc/kubernetes/pki/ca.crt", "install k3s"]);
+    board.prints(restore, &["Putting back: /etc/kubernetes/pki/apiserver.crt, /etc/kubernetes/pki/ca.crt", "install k3s"]);
     assert_eq!(board.keys(), "a");
     assert_eq!(board.ok(&format!("cat {TOKEN} {TOKEN}.before-restore-1 {} | xargs", pki.join(" "))), "old new old old old\n");
     assert_eq!(board.ok(&format!("stat -c %a {TOKEN} {} | xargs", pki.join(" "))), "600 644 644 600\n");
