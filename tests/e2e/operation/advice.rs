@@ -70,7 +70,7 @@ fn system_restore_shows_the_true_revision_with_low_wear() {
     let Some(site) = Start::Switched.boot() else { return };
     site.ok(&format!("{SWITCH} --low-wear; systemctl stop k3s"));
     let revision = site.ok("bramble put a 1 -w fields | sed -n 's/^.Revision. : //p'");
-    site.prints("bramble restore saved.db --dry-run | grep 'Present store'", &[&format!("at revision {revision}")]);
+    site.prints("bramble restore saved.db --dry-run | grep 'Present store'", &[&format!("at revision {}.", revision.trim())]);
 }
 
 #[test]
