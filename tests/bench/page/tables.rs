@@ -27,8 +27,8 @@ fn with_provenance(table: &str, benchmark: &str, samples: &Samples) -> Option<St
 
 /// The README's comparison with k3s's own stores.
 pub fn headline(measured: &Measured) -> Option<String> {
-    let stores = [Store::Bramble, Store::Kine, Store::Etcd, Store::T4];
-    let card = |scenario: Scenario| move |store| measured.card(&scenario.name(Profile::Throttled), store, "update_rate");
+    let stores = [Store::Bramble, Store::Kine, Store::EtcdGrpcOnly, Store::T4];
+    let fast = |name| move |store| measured.kubernetes(store, name);
     let idle = |title: &str, name| -> Option<Vec<String>> {
         let cell = |setup| switch::figure(&measured.k3s_switch, setup, name).map(show);
         let ours = format!("{} ({})", cell(Setup::Durable)?, cell(Setup::LowWear)?);
@@ -37,8 +37,8 @@ pub fn headline(measured: &Measured) -> Option<String> {
     let rows = [
         idle("Idle: GB written a day", "gb_per_day")?,
         idle("Idle: flushes a minute", "flushes_per_minute")?,
-        row("Updates a second on a simulated SD card, 32 writers", &stores, card(Scenario::OneMember))?,
-        row("The same with one writer", &stores, card(Scenario::LoneWriter))?,
+        row("Updates a second, 32 writers on a fast disk", &stores, fast("update_rate"))?,
+        row("Objects listed a second", &stores, fast("list_rate"))?,
     ];
     Some(markdown(&["", "Bramble (with `--low-wear`)", "SQLite", "etcd", "t4"], 1, &rows))
 }
@@ -73,7 +73,7 @@ pub fn card(measured: &Measured) -> Option<String> {
         for (scenario, load) in scenarios {
             for (index, store) in scenario.stores(profile).iter().enumerate() {
                 let figure = |name| measured.card(&scenario.name(profile), *store, name);
-                let rate = figure("update_rate")?;
+                let Some(rate) = figure("update_rate") else { continue };
                 let title = if index == 0 { format!("{card}, {load}") } else { String::new() };
                 let share = format!("{:.0}%", 100.0 * rate / scenario.limit(profile));
                 let mut row = vec![title, store.name().to_owned(), show(rate), share];
