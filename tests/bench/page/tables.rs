@@ -31,8 +31,9 @@ pub fn headline(measured: &Measured) -> Option<String> {
     let fast = |name| move |store| measured.kubernetes(store, name);
     let idle = |title: &str, name| -> Option<Vec<String>> {
         let cell = |setup| switch::figure(&measured.k3s_switch, setup, name).map(show);
+        let peer = |setup| cell(setup).unwrap_or_else(|| "not measured".to_owned());
         let ours = format!("{} ({})", cell(Setup::Durable)?, cell(Setup::LowWear)?);
-        Some(vec![title.to_owned(), ours, cell(Setup::Before)?, cell(Setup::Etcd)?, cell(Setup::T4)?])
+        Some(vec![title.to_owned(), ours, peer(Setup::Before), peer(Setup::Etcd), peer(Setup::T4)])
     };
     let rows = [
         idle("Idle: GB written a day", "gb_per_day")?,
@@ -172,8 +173,9 @@ pub fn wear(measured: &Measured) -> Option<String> {
 
 /// A k3s server before and after a switch, with one column per setup.
 pub fn k3s_switch(samples: &Samples) -> Option<String> {
+    let setups = switch::measured(samples);
     let row = |title: &str, name, format: fn(f64) -> String| -> Option<Vec<String>> {
-        let cells = Setup::ALL.map(|setup| switch::figure(samples, setup, name).map(format));
+        let cells = setups.iter().map(|setup| switch::figure(samples, *setup, name).map(format));
         std::iter::once(Some(title.to_owned())).chain(cells).collect()
     };
     let yes_or_no = |figure| if figure == 0.0 { "no" } else { "yes" }.to_owned();
@@ -187,7 +189,7 @@ pub fn k3s_switch(samples: &Samples) -> Option<String> {
         row("Idle: GB a day", "gb_per_day", show)?,
         row("Idle: GB a day in whole 16 KiB pages", "page_gb_per_day", show)?,
     ];
-    let header: Vec<&str> = std::iter::once("").chain(Setup::ALL.map(Setup::title)).collect();
+    let header: Vec<&str> = std::iter::once("").chain(setups.iter().map(|setup| setup.title())).collect();
     let text = with_provenance(&markdown(&header, 1, &rows), switch::NAME, samples)?;
     let minutes = switch::figure(samples, Setup::Before, "minutes")?;
     let version = samples.machine.get("kubernetes")?;

@@ -61,6 +61,11 @@ pub fn figure(samples: &Samples, setup: Setup, name: &str) -> Option<f64> {
     samples.median(setup.load(), Generator::Light, setup.store(), name)
 }
 
+/// The setups that `samples` has.
+pub fn measured(samples: &Samples) -> Vec<Setup> {
+    Setup::ALL.into_iter().filter(|setup| figure(samples, *setup, "minutes").is_some()).collect()
+}
+
 fn in_parallel(boards: Vec<Board>, measure: impl Fn(Board) -> Figures + Sync) -> Vec<Figures> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = boards.into_iter().map(|board| scope.spawn(|| measure(board))).collect();
