@@ -6,7 +6,7 @@
 //! | [`api_server`], [`keyring`], [`cluster`] | Find the encryption keys; decrypt; decode the known objects |
 //! | [`deletions`], [`mistakes`] | Find each deletion and its cause; group them |
 //! | [`admission`], [`formats`], [`addresses`] | Decide whether one object can return |
-//! | [`plan`], [`order`] | Decide what to write, and when |
+//! | [`mod@plan`], [`order`] | Decide what to write, and when |
 //! | [`report`] | Describe that |
 //! | [`mod@write`] | Write it |
 //!
