@@ -56,7 +56,7 @@ fn help_begins_with_the_commands_for_a_board() {
         let help = text(&output.stdout);
         let group = help.lines().skip_while(|line| !line.starts_with("Everyday")).skip(1);
         let names: Vec<&str> = group.map_while(|line| line.split_whitespace().next()).collect();
-        assert_eq!(names, ["status", "k3s", "backup", "restore", "registry", "disk", "cluster"]);
+        assert_eq!(names, ["status", "k3s", "backup", "undo", "restore", "registry", "disk", "cluster"]);
     }
 }
 
