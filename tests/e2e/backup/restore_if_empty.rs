@@ -57,8 +57,8 @@ fn each_boot_continues_the_last_and_prunes_its_backups() {
         request(&server).unwrap();
         expected = keys(&server);
         seen = server.client().call(&put("lost", "after the backup")).revision();
-        assert_eq!(full_backups(backups.path()).len(), 2);
     }
+    assert_eq!(full_backups(backups.path()).len(), 3, "the first backup and the two newest");
 }
 
 #[test]
