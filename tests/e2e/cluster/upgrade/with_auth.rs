@@ -59,9 +59,12 @@ impl Writers {
         Ok(())
     }
 
+    /// Waits for this many more writes. Only a stall times out, so a slow machine passes.
     fn wait_for(&self, writes: u64) {
-        let goal = self.acknowledged.load(Ordering::Relaxed) + writes;
-        until("the writers to make progress", || (self.acknowledged.load(Ordering::Relaxed) >= goal).then_some(()));
+        let start = self.acknowledged.load(Ordering::Relaxed);
+        for seen in start..start + writes {
+            until("the writers to make progress", || (self.acknowledged.load(Ordering::Relaxed) > seen).then_some(()));
+        }
     }
 }
 
