@@ -1,4 +1,4 @@
-//! What the owner of one k3s server reads during and after the default switch.
+//! Command output on a single k3s server, during and after the default switch.
 
 use super::site::Site;
 

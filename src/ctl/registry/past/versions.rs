@@ -21,7 +21,7 @@ pub struct Version {
     successor: Option<Successor>,
 }
 
-/// What a pass knows about the write that follows one of its rows.
+/// Whether a pass includes the next write to the key of one of its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Successor {
     /// The pass has it too, if there is one.

@@ -9,7 +9,7 @@ use super::cluster::Cluster;
 use super::deletions::{Deletion, lineage, root_of};
 use crate::backup::At;
 
-/// What one command has deleted. It stays valid while the deletion goes on.
+/// The deletions caused by one command. It stays valid during a cascading deletion.
 pub struct Mistake {
     pub title: String,
     /// The objects that the command has named, each with the revision that created it.

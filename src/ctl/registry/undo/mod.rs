@@ -91,7 +91,7 @@ struct Command<'a> {
     cluster: Cluster<'a>,
 }
 
-/// What the operator has seen.
+/// The objects and warnings shown to the operator for confirmation.
 struct Agreement {
     objects: BTreeSet<Name>,
     warnings: Vec<String>,

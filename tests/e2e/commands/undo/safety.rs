@@ -1,4 +1,4 @@
-//! What `undo` leaves out or changes, so that it does not harm the cluster.
+//! The safety checks of `undo`: objects that it skips or modifies to protect the cluster.
 
 use std::os::unix::process::CommandExt;
 
