@@ -12,7 +12,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, IFlags, StatxFlags, fstatfs, ioctl_getflags, ioctl_setflags, statfs, statx};
+use rustix::fs::{AtFlags, IFlags, StatxFlags, ioctl_getflags, ioctl_setflags, statfs, statx};
 
 use super::{DIRECT_ALIGN, SECTOR};
 
@@ -22,8 +22,6 @@ const REWRITE_NAME: &str = "nocow.tmp";
 const MIN_FREE_BYTES: u64 = 1 << 20;
 /// Bytes that a rewrite copies at a time.
 const CHUNK_BYTES: usize = 64 << 10;
-/// The magic number of ext4 in `statfs(2)`.
-pub(super) const EXT4: u32 = 0xef53;
 
 /// The name of the file system that holds `path`, from its magic number in `statfs(2)`.
 fn name(path: &Path) -> &'static str {
@@ -31,7 +29,7 @@ fn name(path: &Path) -> &'static str {
     match statfs(path).map_or(0, |stat| stat.f_type as u32) {
         0xca45_1a4e => "bcachefs",
         0x9123_683e => "btrfs",
-        EXT4 => "ext4",
+        0xef53 => "ext4",
         0xf2f5_2010 => "f2fs",
         0x6573_5546 => "fuse",
         0x6969 => "nfs",
@@ -43,12 +41,6 @@ fn name(path: &Path) -> &'static str {
         0x2fc1_2fc1 => "zfs",
         _ => "unknown",
     }
-}
-
-/// Whether `file` is on ext4, or on one of its predecessors.
-#[allow(clippy::unnecessary_cast, reason = "the type of `f_type` depends on the target")]
-pub(super) fn is_on_ext4(file: &File) -> bool {
-    fstatfs(file).is_ok_and(|stat| stat.f_type as u32 == EXT4)
 }
 
 /// A kind of file system that does not keep its files.

@@ -41,7 +41,6 @@ pub(crate) use wall_clock::{TlsClock, modified_time, system_time, unix_time};
 pub(crate) use write_back::{WRITE_BACK_BYTES, write_back};
 
 use std::io;
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,7 +113,7 @@ pub trait File: Send {
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()>;
     /// Writes all of `buf` at `offset`, synchronously if possible. Returns true if the data is
     /// durable; otherwise the caller must call [`File::sync_data`]. The range must already be
-    /// written or allocated, and synced.
+    /// written and synced.
     ///
     /// Whole, aligned sectors from a buffer aligned to [`DIRECT_ALIGN`] bypass the page cache if
     /// the file system allows it. That avoids rewriting the rest of their page, and takes one disk
@@ -133,15 +132,6 @@ pub trait File: Send {
     fn len(&self) -> io::Result<u64>;
     /// Truncates the file, or extends it with a hole, to `len` bytes.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Extends an empty file to `len` zeros, and reserves their blocks without writing them. Returns false, and changes nothing,
-    /// if the file system does not suit that.
-    fn allocate(&self, _len: u64) -> io::Result<bool> {
-        Ok(false)
-    }
-    /// The ranges that were never written since [`File::allocate`]. Those in the page cache may be missing.
-    fn unwritten(&self) -> Vec<Range<u64>> {
-        Vec::new()
-    }
     /// Attaches a note to the file, if that adds no write to a sync. The note survives the
     /// process, and is never synced. It may displace the notes of other files in the directory.
     fn set_note(&self, _note: u128) {}

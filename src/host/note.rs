@@ -18,7 +18,6 @@ use rustix::fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr, fstatfs};
 
 use super::claim::check_claim;
 use super::device::has_lazytime;
-use super::file_system::EXT4;
 
 const ATTRIBUTE: &CStr = c"user.bramble";
 /// The name of the side file.
@@ -77,6 +76,7 @@ impl Note {
 
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::unnecessary_cast)] // `f_type` differs by target
     fn choose_place(&self, file: &File, note: u128) -> Place {
+        const EXT4: u32 = 0xef53;
         const OVERLAYFS: u32 = 0x794c_7630;
         const TMPFS: u32 = 0x0102_1994;
         match fstatfs(file).map_or(0, |stat| stat.f_type as u32) {

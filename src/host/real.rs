@@ -2,17 +2,15 @@
 
 use std::fs;
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
 use ring::rand::{SecureRandom, SystemRandom};
-use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::claim::check_claim;
-use super::file_system::{free_bytes, is_on_ext4, open_direct, set_nocow};
+use super::file_system::{free_bytes, open_direct, set_nocow};
 use super::note::Note;
 use super::{Clock, Disk, File, Random, suits_direct};
 
@@ -170,35 +168,6 @@ impl File for OsFile {
         self.file.set_len(len)
     }
 
-    /// ext4 keeps blocks in reserve for converting such extents, so a write to them succeeds on a full disk.
-    fn allocate(&self, len: u64) -> io::Result<bool> {
-        if !is_on_ext4(&self.file) {
-            return Ok(false);
-        }
-        match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
-            Ok(()) => Ok(true),
-            // ext3 has no extents, and a sandbox may deny the call.
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS | rustix::io::Errno::PERM) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    fn unwritten(&self) -> Vec<Range<u64>> {
-        // A file system that compresses also reports written zeros as holes.
-        if !is_on_ext4(&self.file) {
-            return Vec::new();
-        }
-        let hole_from = |at| {
-            let start = seek(&self.file, SeekFrom::Hole(at)).ok()?;
-            let end = match seek(&self.file, SeekFrom::Data(start)) {
-                Err(rustix::io::Errno::NXIO) => self.len().ok()?,
-                end => end.ok()?,
-            };
-            (start < end).then_some(start..end)
-        };
-        std::iter::successors(hole_from(0), |hole| hole_from(hole.end)).collect()
-    }
-
     fn set_note(&self, note: u128) {
         self.note.set(&self.file, note);
     }
@@ -297,19 +266,6 @@ mod tests {
         file.write_at(b"bytes", 0).unwrap();
         file.sync_data().unwrap();
         OsDisk.sync_dir(dir.path()).unwrap();
-    }
-
-    #[test]
-    fn allocated_file_reports_its_unwritten_ranges() {
-        const STEP: u64 = 1 << 20;
-        let dir = tempfile::tempdir().unwrap();
-        let file = OsDisk.create(&dir.path().join("file")).unwrap();
-        if file.allocate(3 * STEP).unwrap() {
-            file.write_at(&vec![1; STEP as usize], STEP).unwrap();
-            assert_eq!(file.unwritten(), [0..STEP, 2 * STEP..3 * STEP]);
-        } else {
-            assert_eq!(file.len().unwrap(), 0);
-        }
     }
 
     #[test]

@@ -12,8 +12,8 @@
 //!   that sync. With relaxed durability (`relaxed.rs`), several frames may share a sync.
 //! - A synced sector is never rewritten with different bytes: after a sync, the next frame starts
 //!   at a new sector.
-//! - Frames overwrite space that was already written or allocated (`fill.rs`), and synced. An append therefore needs
-//!   no free space, and only segment creation can find the disk full.
+//! - Frames overwrite space that was already written and synced. An append therefore allocates
+//!   nothing, and only segment creation can find the disk full.
 //! - Recovery truncates only the tail of the newest segment, and tells its caller if synced frames
 //!   may be missing there. It reports any other corruption with file, offset and remedy, and
 //!   skips it only if that provably loses nothing.
@@ -24,7 +24,6 @@
 //! thread.
 
 mod boot;
-mod fill;
 mod fold;
 mod frame;
 mod open;
@@ -53,7 +52,6 @@ use crate::host::{Host, NOTE_FILE};
 use crate::metrics;
 use crate::raft::{Entry, HardState, Index, LogId};
 
-use fill::Syncs;
 use frame::{Buffer, Kind, Written};
 use page_loss::is_conf_change;
 use record::Payload;
@@ -185,7 +183,6 @@ pub struct Wal {
     current: Segment,
     /// Bytes of the frames that this process has written to the current segment.
     used_bytes: u64,
-    syncs: Syncs,
     /// The previous segment, until its seal is written.
     unsealed: Option<Segment>,
     /// Older segments, oldest first.
@@ -382,9 +379,6 @@ impl Wal {
             }
             (false, false) => self.sync()?,
         };
-        if !deferred {
-            self.syncs.add(self.current.end - begin, sync);
-        }
         // Gaps that will be folded away do not count towards the next checkpoint.
         Ok(Appended { bytes: if self.folds { bytes } else { self.current.end - begin }, sync })
     }
@@ -438,11 +432,6 @@ impl Wal {
         let now = self.host.clock.now();
         self.review_pin(now);
         let wanted = self.current.end >= self.current.header.len / 2;
-        // Syncs in allocated blocks rely on the file system's journal. An explicit page size opts out of that, because it
-        // may turn the precautions after a power cut off.
-        if wanted && self.folds {
-            self.pool.set_fill(self.syncs.best_fill());
-        }
         let foldable = (self.folds && self.unsealed.is_none()).then_some(&mut self.closed);
         self.pool.next_file_job(wanted, foldable, now)
     }

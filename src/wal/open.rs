@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::fill::Syncs;
 use crate::error::Fault;
 use crate::host::Host;
 use crate::raft::{Entry, HardState, Index, LogId};
@@ -195,7 +194,6 @@ impl Wal {
             page_bytes,
             folds,
             used_bytes: 0,
-            syncs: Syncs::default(),
             run: Run::at_end_of(&current),
             current,
             unsealed: None,

@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::fill::{Fill, Syncs};
 use crate::error::Fault;
 use crate::host::Host;
 use crate::raft::{HardState, LogId};
@@ -82,7 +81,6 @@ impl Wal {
         let used = std::mem::replace(&mut self.used_bytes, frame::total(payload.size(), SECTOR));
         self.closed.push_back(if fold::is_sparse(used, closed.len) { closed } else { Closed { form: Form::Plain, ..closed } });
         self.unsealed = Some(old);
-        self.syncs = Syncs::default();
         self.needs_new_format = false;
         self.clean = false;
         Ok(sync)
@@ -134,12 +132,10 @@ impl Wal {
             // The seal gets its own sector, because a synced sector is never rewritten.
             (false, _) => (segment.next_run(), false),
         };
-        let started = self.host.clock.now();
         let written = self.buffer.write(&*segment.file, at, through, header, segment.header.unit(), &Payload::default());
         if !written.map_err(|error| failed("write", &segment.path, &error))?.durable {
             self.sync_file(segment)?;
         }
-        self.syncs.add(0, self.host.clock.now().saturating_sub(started));
         Ok(())
     }
 }
@@ -150,7 +146,7 @@ pub(super) fn first_segment(host: &Host, dir: &Path, header: Header, options: Op
     let disk = &*host.disk;
     let unfinished = Name::Unfinished(0).path(dir);
     let path = Name::Segment(header.sequence).path(dir);
-    let file = spare::create(disk, &unfinished, header.len, Fill::Written, true).map_err(|error| match error {
+    let file = spare::write_zeros(disk, &unfinished, header.len, true).map_err(|error| match error {
         AppendError::Full => {
             // Best effort: the next attempt also removes the file.
             let _ = disk.remove(&unfinished);

@@ -1,4 +1,4 @@
-//! Spares: preallocated segment files. They are allocated and synced in full, so that rotation
+//! Spares: preallocated segment files. They are written and synced in full, so that rotation
 //! allocates nothing and a full disk is detected early. A released segment is recycled into a spare
 //! by a rename, so a steady load creates no files.
 //!
@@ -11,12 +11,10 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::fill::Fill;
 use crate::error::Fault;
 use crate::host::{Disk, File, WRITE_BACK_BYTES};
 use crate::raft::Index;
@@ -90,7 +88,6 @@ pub struct FileJob {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     no_fsync: bool,
-    fill: Fill,
     task: Task,
 }
 
@@ -131,7 +128,7 @@ impl FileJob {
     fn prepare(&self, number: u64, len: u64) -> Result<Spare, AppendError> {
         let unfinished = Name::Unfinished(number).path(&self.dir);
         let path = Name::Spare(number).path(&self.dir);
-        let written = create(&*self.disk, &unfinished, len, self.fill, self.no_fsync).and_then(|file| {
+        let written = write_zeros(&*self.disk, &unfinished, len, self.no_fsync).and_then(|file| {
             self.disk.rename(&unfinished, &path).map_err(|error| failed("rename", &unfinished, &error))?;
             Ok(Spare { path, file, len })
         });
@@ -143,18 +140,12 @@ impl FileJob {
         written
     }
 
-    /// Returns `None` if corruption has removed or truncated the file, or if it cannot be written.
+    /// Returns `None` if corruption has removed or truncated the file.
     fn recycle(&self, segment: Closed, number: u64) -> Result<Option<Spare>, AppendError> {
         let from = Name::Segment(segment.sequence).path(&self.dir);
         let path = Name::Spare(number).path(&self.dir);
         let intact = self.disk.open(&from).ok().filter(|file| file.len().is_ok_and(|len| len == segment.len));
         let Some(file) = intact else { return self.remove(segment).map(|()| None) };
-        if !self.no_fsync
-            && let Err(error) = fill_gaps(&*file)
-        {
-            log::warn!(path:% = from.display(), error:%; "cannot recycle a WAL segment; removing it");
-            return self.remove(segment).map(|()| None);
-        }
         self.disk.rename(&from, &path).map_err(|error| failed("rename", &from, &error))?;
         Ok(Some(Spare { path, file, len: segment.len }))
     }
@@ -172,40 +163,24 @@ pub(super) fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     disk.remove(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-/// Creates and syncs a file that reads as `len` zeros.
-pub(super) fn create(disk: &dyn Disk, path: &Path, len: u64, fill: Fill, no_fsync: bool) -> Result<Box<dyn File>, AppendError> {
+/// Creates a file of `len` zeros, written and synced. Merely reserving the blocks would make later
+/// syncs write metadata.
+pub(super) fn write_zeros(disk: &dyn Disk, path: &Path, len: u64, no_fsync: bool) -> Result<Box<dyn File>, AppendError> {
+    const STEP: u64 = WRITE_BACK_BYTES as u64;
     let file = disk.create(path).map_err(|error| failed("create", path, &error))?;
-    let is_allocated = fill == Fill::Allocated && file.allocate(len).map_err(|error| failed("allocate", path, &error))?;
-    if !is_allocated {
-        write_zeros(&*file, 0..len, no_fsync).map_err(|error| failed("write", path, &error))?;
+    let mut at = 0;
+    while at < len {
+        let now = ZEROS.len().min(usize::try_from(len - at).unwrap_or(usize::MAX));
+        file.write_at(&ZEROS[..now], at).map_err(|error| failed("write", path, &error))?;
+        at += now as u64;
+        if !no_fsync && at % STEP == 0 {
+            file.write_back(at - STEP, STEP).map_err(|error| failed("write", path, &error))?;
+        }
     }
     if !no_fsync {
         file.sync_data().map_err(|error| failed("sync", path, &error))?;
     }
     Ok(file)
-}
-
-/// Writes the blocks that the frames of an allocated segment have left out, so that its reuse changes no metadata.
-fn fill_gaps(file: &dyn File) -> io::Result<()> {
-    let gaps = file.unwritten();
-    for gap in &gaps {
-        write_zeros(file, gap.clone(), false)?;
-    }
-    if gaps.is_empty() { Ok(()) } else { file.sync_data() }
-}
-
-fn write_zeros(file: &dyn File, range: Range<u64>, no_fsync: bool) -> io::Result<()> {
-    const STEP: u64 = WRITE_BACK_BYTES as u64;
-    let mut at = range.start;
-    while at < range.end {
-        let now = ZEROS.len().min(usize::try_from(range.end - at).unwrap_or(usize::MAX));
-        file.write_at(&ZEROS[..now], at)?;
-        at += now as u64;
-        if !no_fsync && at.is_multiple_of(STEP) {
-            file.write_back(at - STEP, STEP)?;
-        }
-    }
-    Ok(())
 }
 
 /// The available spares and the released segments that can be recycled. At most one file job is
@@ -223,8 +198,6 @@ pub(super) struct Pool {
     /// The newest released segments, which the previous checkpoint needs, and the time of their release.
     held: VecDeque<(Closed, Duration)>,
     next_number: u64,
-    /// The fill of new spares, which suits the current load.
-    fill: Fill,
     /// Whether a file job is outstanding.
     job_outstanding: bool,
     /// No file job starts before this time.
@@ -244,7 +217,6 @@ impl Pool {
             retained: None,
             held: VecDeque::new(),
             next_number,
-            fill: Fill::Written,
             job_outstanding: false,
             retry_at: Duration::ZERO,
         }
@@ -302,10 +274,6 @@ impl Pool {
     fn end_oldest_retention(&mut self, latest: Duration) {
         let oldest = self.retained.as_mut().and_then(|retained| retained.pop_front_if(|(_, released)| *released <= latest));
         self.released.extend(oldest.map(|(segment, _)| segment));
-    }
-
-    pub(super) fn set_fill(&mut self, fill: Fill) {
-        self.fill = fill;
     }
 
     /// Bytes of frames that fit in the spares.
@@ -437,11 +405,7 @@ impl Pool {
     }
 
     fn job(&self, task: Task) -> FileJob {
-        // On a nearly full disk, an append must not depend on the file system's reserve for metadata.
-        let has_space =
-            || self.disk.free_bytes(&self.dir).is_ok_and(|free| free / self.options.segment_bytes >= MIN_FREE_SEGMENTS);
-        let fill = if self.fill == Fill::Allocated && has_space() { Fill::Allocated } else { Fill::Written };
-        FileJob { disk: self.disk.clone(), dir: self.dir.clone(), no_fsync: self.options.no_fsync, fill, task }
+        FileJob { disk: self.disk.clone(), dir: self.dir.clone(), no_fsync: self.options.no_fsync, task }
     }
 
     fn prepare(&mut self, len: u64) -> Task {

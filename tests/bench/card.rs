@@ -107,8 +107,6 @@ impl Scenario {
             Store::Kine | Store::KineFull if self != Scenario::LoneWriter => {
                 Load { objects: load.objects / 8, warm_up: load.warm_up / 8, updates: load.updates / 8, ..load }
             }
-            // A segment that a burst has allocated is complete only at its second use.
-            Store::Bramble if self == Scenario::ThreeMembers => Load { warm_up: 2 * load.warm_up, ..load },
             _ => load,
         }
     }

@@ -588,10 +588,6 @@ impl File for SimFile {
         self.sync(&mut state, Content::sync)
     }
 
-    fn allocate(&self, len: u64) -> io::Result<bool> {
-        self.set_len(len).map(|()| true)
-    }
-
     fn set_note(&self, note: u128) {
         if let Ok(mut state) = self.state() {
             state.files[self.file].note = Some(note);

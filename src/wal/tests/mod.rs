@@ -4,7 +4,6 @@ mod append;
 mod corruption;
 mod covered;
 mod edge_cases;
-mod fill;
 mod fold;
 mod model;
 mod page_loss;
