@@ -35,9 +35,14 @@ const EXTENT_HEADER: usize = 12;
 /// Limit on the bytes of a folded segment, which recovery holds in memory.
 const MAX_BYTES: u64 = 8 << 20;
 
+/// The most bytes that frames take in a segment of `len` bytes that is worth folding.
+pub(super) fn max_sparse_bytes(len: u64) -> u64 {
+    len.min(MAX_BYTES) / 4
+}
+
 /// Whether a segment of `len` bytes, of which frames take `used`, is worth folding.
 pub(super) fn is_sparse(used: u64, len: u64) -> bool {
-    used <= len.min(MAX_BYTES) / 4
+    used <= max_sparse_bytes(len)
 }
 
 /// Durably writes a folded copy of a segment, and returns its length. Returns `None` unless the

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::Wal;
+use super::spare::Closed;
 use crate::raft::Index;
 
 /// Maximum space for pinned segments, in segments of the configured length.
@@ -32,6 +33,8 @@ pub(crate) struct Pin {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Pinned {
     pub after: Option<Index>,
+    /// The segments' size after folding. A light load cycles through the files that a burst has left, and folds each only at
+    /// its reuse, so their full size would call for one early backup after another.
     pub bytes: u64,
     /// Whether the segments take three quarters of their limit.
     pub is_nearly_full: bool,
@@ -103,8 +106,9 @@ impl Wal {
         let mut state = self.pin.lock();
         // A backup may have moved the pin meanwhile.
         if state.after == Some(after) {
-            state.bytes = pinned().map(|segment| segment.len).sum();
-            state.is_nearly_full = state.bytes >= limit / 4 * 3 || pinned().count() >= PINNED_FILES / 4 * 3;
+            let taken: u64 = pinned().map(|segment| segment.len).sum();
+            state.bytes = pinned().map(Closed::folded_len).sum();
+            state.is_nearly_full = taken >= limit / 4 * 3 || pinned().count() >= PINNED_FILES / 4 * 3;
         }
     }
 

@@ -81,6 +81,14 @@ impl Closed {
         let form = if header.page_bytes > 0 { Form::Sparse } else { Form::Plain };
         Closed { sequence: header.sequence, len: header.len, until, form }
     }
+
+    /// Estimates the space that the segment takes once it is folded, if it can be.
+    pub(super) fn folded_len(&self) -> u64 {
+        match self.form {
+            Form::Sparse | Form::Folding => fold::max_sparse_bytes(self.len),
+            Form::Plain | Form::Folded => self.len,
+        }
+    }
 }
 
 /// A background job that prepares a spare, folds a segment, or recycles or removes a released one.

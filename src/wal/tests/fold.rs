@@ -192,3 +192,31 @@ fn pin_yields_to_a_newer_one_to_its_limit_and_to_a_full_disk() {
         assert!(committed_after(&disk, id(1, 20)).unwrap_err().cause().contains("is missing"));
     }
 }
+
+#[test]
+fn pin_counts_the_files_of_a_past_burst_by_their_use() {
+    const SEGMENT: u64 = 128 << 10;
+    let clock = std::sync::Arc::new(sim::SimClock::default());
+    let host = Host { clock: clock.clone(), ..sim::host(1).0 };
+    let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout()).unwrap();
+    let pin = Pin::growing();
+    wal.retain_released();
+    wal.set_pin(&pin);
+    let mut pinned_segments_after = |entries: u64, entry_bytes| {
+        let backup = wal.last().index;
+        pin.set(Some(backup));
+        for index in backup.0 + 1..=backup.0 + entries {
+            wal.append(None, &[entry(1, index, entry_bytes)]).unwrap();
+            wal.seal().unwrap();
+            wal.release(Index(index));
+            clock.advance(std::time::Duration::from_secs(60));
+            run_file_jobs(&mut wal);
+        }
+        pin.get().bytes / SEGMENT
+    };
+    assert_eq!(pinned_segments_after(30, 70_000), 29);
+    for _ in 0..3 {
+        let segments = pinned_segments_after(120, 700);
+        assert!(segments <= 4, "{segments} segments");
+    }
+}
