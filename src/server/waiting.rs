@@ -57,7 +57,7 @@ impl fmt::Display for WaitReport {
             WaitState::Empty => "it has no data",
             WaitState::Verdict(verdict) => verdict.reason(),
         };
-        write!(f, "waits at log index {}, because {reason}", self.last_index)
+        write!(f, "waits at startup, because {reason}")
     }
 }
 

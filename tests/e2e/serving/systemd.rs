@@ -96,7 +96,7 @@ fn waiting_member_does_not_hold_up_other_units() {
     server.kill();
     std::fs::write(server.data_dir().join("member/verdict.rival"), "").unwrap();
     server.spawn();
-    manager.status_starting_with("still starting: this member waits at log index");
+    manager.status_starting_with("still starting: this member waits at startup");
     manager.expect("READY=1");
     manager.expect("WATCHDOG=1");
 }

@@ -131,9 +131,8 @@ fn describe_waiting(own: &Probe, waiting: &[(String, Waiting)], unit: &Unit) {
         println_escaped!("{name}: {}", report.text);
         if report.last_index > own.index {
             println_escaped!(
-                "Warning: {name} has NEWER writes, which a recovery gives up: this board is at log index {}. To save them, stop \
-                 the service there and run `bramble verify` with --salvage.",
-                own.index
+                "Warning: {name} has NEWER writes, which a recovery gives up. To save them, stop the service there and run \
+                 `bramble verify` with --salvage."
             );
         }
     }

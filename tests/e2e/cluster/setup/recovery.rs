@@ -181,9 +181,9 @@ fn system_recovery_names_the_newer_writes_of_waiting_members() {
     }
     for start in ["true", "systemctl start bramble"] {
         let plan = boards.on(1, &format!("{start}; bramble cluster recover --dry-run")).success();
-        assert!(plan.contains("pi3: waits at log index") && plan.contains("pi2 has NEWER writes"), "{plan}");
+        assert!(plan.contains("pi3: waits at startup") && plan.contains("pi2 has NEWER writes"), "{plan}");
     }
-    until("the finding", || boards.on(1, "bramble status").text().contains("Member pi2 waits at log index").then_some(()));
+    until("the finding", || boards.on(1, "bramble status").text().contains("Member pi2 waits at startup").then_some(()));
 }
 
 #[test]
