@@ -143,7 +143,10 @@ pub fn resume_on_new_card(service: &Service, member: &str) {
         if service.boards.is_none() {
             return report_not_resumed(Some(why));
         }
-        println_escaped!("Backups stay on this card, unless a command with --ssh passes another board's destination on: {why}.");
+        println_escaped!("Backups stay on this card: {why}.");
+        println_lossy!(
+            "Unless a later line says where they go, name a mounted disk or a bucket, as in: sudo bramble backup /mnt/usb"
+        );
     }
 }
 
