@@ -27,7 +27,7 @@ const SYNCS_PER_SECOND: u32 = 100;
 const REQUESTS_PER_SECOND: u32 = 2 * SYNCS_PER_SECOND;
 const BYTES_PER_SECOND: u64 = 10_000_000;
 
-/// The warm-up runs without the card's limits, until the WAL reuses its segments.
+/// The warm-up runs without the card's limits, until a WAL that is not pinned reuses its segments.
 pub const BUSY: Load = Load { writers: 32, objects: 5_000, warm_up: 30_000, updates: 10_000, lists: 0 };
 /// Long enough for new WAL segments and a checkpoint.
 const LONE: Load = Load { writers: 1, objects: 100, warm_up: 0, updates: 1_200, lists: 0 };
@@ -210,7 +210,7 @@ fn measure(profile: Profile, scenario: Scenario, store: Store) -> Figures {
         let cards = Cards::new(profile, 1);
         let server = store.for_kubernetes().data_dir(cards.data_dir(0)).start();
         if scenario == Scenario::Burst {
-            store_random_values(&server);
+            store_random_values(&server, STORED_VALUES);
         }
         store.take_first_backup(&server);
         cards.attach(&server);
@@ -218,10 +218,11 @@ fn measure(profile: Profile, scenario: Scenario, store: Store) -> Figures {
     }
 }
 
-fn store_random_values(server: &Server) {
+/// Stores `count` Secrets that do not compress.
+pub fn store_random_values(server: &Server, count: usize) {
     let mut random = Random::from_seed(1);
     let mut value = || Vec::from_iter((0..VALUE_BYTES / 8).flat_map(|_| random.next().to_le_bytes()));
-    let puts = Vec::from_iter((0..STORED_VALUES).map(|n| put(format!("/registry/secrets/default/{n:05}"), value())));
+    let puts = Vec::from_iter((0..count).map(|n| put(format!("/registry/secrets/default/{n:05}"), value())));
     assert!(server.client().call_all(&puts, 32).iter().all(Result::is_ok));
 }
 

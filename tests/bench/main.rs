@@ -36,6 +36,7 @@ mod results;
 mod samples;
 mod slow_disk;
 mod slow_link;
+mod steady_state;
 mod store;
 // The benchmarks use only part of the test support, and its tests are not built here.
 #[allow(dead_code, unused_imports)]
@@ -58,6 +59,7 @@ type Benchmark = (&'static str, fn() -> Missed, &'static str);
 const BENCHMARKS: &[Benchmark] = &[
     (kubernetes::NAME, kubernetes::run, "kube-apiserver's updates, watch and lists over mutual TLS, beside kine (ROUNDS, TOTAL)"),
     (card::NAME, card::run, "Kubernetes' updates on a disk as slow as an SD card, beside kine; needs root (LOADS, ROUNDS)"),
+    (steady_state::NAME, steady_state::run, "A burst on stores that reuse the WAL segments of an earlier one; needs root"),
     (restart::NAME, restart::run, "Restart time and heap with a million keys (ROUNDS, TOTAL)"),
     (one_member::NAME, one_member::run, "The main loads of `throughput`, and the footprint of a small store (ROUNDS, TOTAL)"),
     (wear::NAME, wear::run, "Flash wear under an idle Kubernetes; needs root (LOADS, ROUNDS, MINUTES, NODES)"),

@@ -17,6 +17,16 @@ const OURS: &[&str] = &["", "Bramble"];
 /// Each block's benchmark, header and rows.
 const TABLES: &[(&str, &[&str], &[Quote])] = &[
     (
+        "steady-state",
+        BOTH,
+        &[
+            ("Updates a second on the throttled card, with backups", &["with backups"]),
+            ("The same without backups", &["without backups"]),
+            ("Written per put, 1000 clients, kB", &["one member"]),
+            ("The same at the leader of three", &["leader of three"]),
+        ],
+    ),
+    (
         "cold-start",
         OURS,
         &[
@@ -98,8 +108,7 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         "backup-log",
         OURS,
         &[
-            ("Updates a second on the throttled card, with only full backups", &["rate with only full"]),
-            ("The same with the log", &["rate with the log"]),
+            ("Updates a second on the throttled card, with the log", &["rate with the log"]),
             ("More heap at the peak with the log, MB", &["more heap"]),
             ("More writes to the card under an idle Kubernetes, %", &["more idle writes"]),
             ("Restore of twelve idle hours from a directory, s", &["twelve idle hours"]),
@@ -141,7 +150,8 @@ fn read(benchmark: &str) -> Option<String> {
 fn row(report: &str, (title, path): &Quote, header: &[&str]) -> Option<Vec<String>> {
     let mut lines = report.lines();
     let matches = path.iter().map(|text| lines.find(|line| line.contains(text))).collect::<Option<Vec<_>>>()?;
-    let figures = matches.last()?.split('|').skip(2).take(header.len() - 1).map(|cell| cell.trim().parse().ok().map(show));
+    let figure = |cell: &str| if cell == "-" { Some(cell.to_owned()) } else { cell.parse().ok().map(show) };
+    let figures = matches.last()?.split('|').skip(2).take(header.len() - 1).map(str::trim).map(figure);
     std::iter::once(Some((*title).to_owned())).chain(figures).collect()
 }
 
