@@ -31,9 +31,8 @@ pub fn headline(measured: &Measured) -> Option<String> {
     let fast = |name| move |store| measured.kubernetes(store, name);
     let idle = |title: &str, name| -> Option<Vec<String>> {
         let cell = |setup| switch::figure(&measured.k3s_switch, setup, name).map(show);
-        let peer = |setup| cell(setup).unwrap_or_else(|| "not measured".to_owned());
         let ours = format!("{} ({})", cell(Setup::Durable)?, cell(Setup::LowWear)?);
-        Some(vec![title.to_owned(), ours, peer(Setup::Before), peer(Setup::Etcd), peer(Setup::T4)])
+        Some(vec![title.to_owned(), ours, cell(Setup::Before)?, cell(Setup::Etcd)?, cell(Setup::T4)?])
     };
     let rows = [
         idle("Idle: GB written a day", "gb_per_day")?,
