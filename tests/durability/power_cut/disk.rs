@@ -274,9 +274,15 @@ impl State {
 
     fn fail_sync(&mut self, node: Node) {
         let mut random = self.random.fork();
+        let kind = self.kind(node);
         // Directory changes stay pending in the journal until a later sync or a power cut.
         if let Some(Inode::File(content)) = self.inodes.get_mut(&node) {
             content.fail_sync(&mut random);
+            // Recovery drops a segment's cached pages with `fadvise`, which FUSE does not pass on. Only the kernel's own page
+            // cache may therefore keep the sectors that were not written.
+            if kind == Kind::Segment {
+                content.evict_clean();
+            }
         }
     }
 
