@@ -48,15 +48,25 @@ fn start_twice(campaign: &mut Campaign, disk: &Disk, mounted: &mut Mounted, rand
     campaign.restart();
 }
 
+/// Counts the logged errors in files that no acknowledged write depends on. The server continues after those.
+fn tolerated_failures(server: &Server) -> usize {
+    let log = server.log();
+    let messages = ["cannot write the copy of the checkpoint's first pages", "cannot preallocate a WAL segment"];
+    messages.iter().map(|message| log.matches(message).count()).sum()
+}
+
 fn failed_syncs(count: u64, random: &mut Random) {
     let Some((disk, mut mounted, mut campaign)) = setup(random) else { return };
     let mut failed = 0;
     for _ in 0..count {
         let kind = random_kind(random);
         let plan = Plan { fault: Fault::Fails, operation: Some(Operation::Sync), kind, after: random.below(30) };
+        let tolerated = tolerated_failures(&campaign.server);
         until_fault(&mut campaign, &disk, plan, |server| {
             failed += 1;
-            until("the server to exit after a failed sync", || server.has_exited().then_some(()));
+            until("the server to exit after a failed sync", || {
+                (server.has_exited() || tolerated_failures(server) > tolerated).then_some(())
+            });
         });
         start_twice(&mut campaign, &disk, &mut mounted, random);
     }
