@@ -275,7 +275,7 @@ fn start_on(rig: &Rig, file: Option<Vec<u8>>, tally: &mut Tally) -> Server {
             tally.refused += 1;
             let fault = fault.to_string();
             // A released segment's file may already have been recycled, wholly or in part.
-            let gone = [".wal is missing, and the checkpoint is at index", "under another name", "a frame is invalid here"];
+            let gone = [".wal is missing, and the checkpoint lacks its writes", "under another name", "a frame is invalid here"];
             assert!(gone.iter().any(|what| fault.contains(what)), "{fault}");
             assert!(fault.contains("Restore a backup"), "{fault}");
             fs::write(&db, right.expect("the WAL is released only after a checkpoint")).unwrap();
