@@ -1,7 +1,8 @@
 //! Tests of the checkers: small valid histories, and variants that each violate one guarantee.
 
 use bramble::pb::etcdserverpb::{
-    DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, WatchCreateRequest, WatchResponse,
+    DeleteRangeResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeResponse, ResponseHeader,
+    WatchCreateRequest, WatchResponse,
 };
 use bramble::pb::mvccpb::event::EventType;
 use bramble::pb::mvccpb::{Event, KeyValue};
@@ -99,6 +100,22 @@ fn indeterminate_write_is_atomic_and_bounded_in_time() {
     let mut late = put_at(7, 2);
     late.epoch = 1;
     assert_violation(&[late, lost_txn(0, 1), delete_at(1, 9, 4)], "no request explains a revision");
+}
+
+#[test]
+fn revocation_creates_only_a_revision_that_was_unknown() {
+    let timeline = Timeline::new([written(KeyValue { lease: 7, ..kv("a", "1", 2, 2, 1) }), deleted("a", 3)]).unwrap();
+    let leased = || Operation { request: Request::Put(PutRequest { lease: 7, ..put("a", "1") }), ..put_at(1, 2) };
+    let lost_delete = operation(0, 3, Request::DeleteRange(delete("a")), None);
+    let read = || read_at(5, 3, Vec::new());
+    let revoke = |call| {
+        let reply = Reply::Revoke(LeaseRevokeResponse { header: header(3) });
+        operation(0, call, Request::Revoke(LeaseRevokeRequest { id: 7 }), Some((call + 1, reply)))
+    };
+    order::check(&[leased(), revoke(3), read()], &timeline, &[]).unwrap();
+    order::check(&[leased(), lost_delete, read(), revoke(7)], &timeline, &[]).unwrap();
+    let violation = order::check(&[leased(), read(), revoke(7)], &timeline, &[]).unwrap_err().to_string();
+    assert!(violation.starts_with("no request explains a revision"), "{violation}");
 }
 
 #[test]

@@ -47,13 +47,13 @@ enum Position {
 /// Returns the first violation found.
 pub fn check(history: &[Operation], timeline: &Timeline, watch_observations: &[WatchObservation]) -> Result<(), Violation> {
     let seen = Seen::new(history, watch_observations, |_| true);
-    let mut positions = locate_completed(history, timeline)?;
+    let mut positions = locate_completed(history, timeline, &seen)?;
     check_times(history, &positions, &seen, watch_observations)?;
     attribute_remaining(history, timeline, &seen, &mut positions)
 }
 
 /// Computes and verifies the positions of the operations that got a response.
-fn locate_completed(history: &[Operation], timeline: &Timeline) -> Result<Vec<Option<Position>>, Violation> {
+fn locate_completed(history: &[Operation], timeline: &Timeline, seen: &Seen) -> Result<Vec<Option<Position>>, Violation> {
     let mut positions = vec![None; history.len()];
     let mut writer = vec![None; (timeline.last() + 1) as usize];
     // A revoke response does not say what it deleted, so other operations claim revisions first.
@@ -69,7 +69,8 @@ fn locate_completed(history: &[Operation], timeline: &Timeline) -> Result<Vec<Op
             ));
         }
         let (expected, events) = Evaluation::of(timeline, revision - 1, &operation.request);
-        let wrote = !events.is_empty() && writes(reply) != Some(false);
+        // A revocation cannot have created a revision that was already known. A write without a response may have deleted its keys.
+        let wrote = !events.is_empty() && writes(reply).unwrap_or_else(|| seen.is_new(revision, operation.call));
         if wrote && events == timeline.events(revision) && matches_expected(reply, expected) {
             if let Some(other) = writer[revision as usize] {
                 // If two revocations fit, the other one created the revision and this one found no
@@ -171,8 +172,7 @@ fn attribute_remaining(
     lost.sort_by_key(|index| deadline(*index));
     for (revision, events) in timeline.since(FIRST).filter(|(revision, _)| !taken.contains(revision)) {
         let fits = |index: &usize| {
-            let is_newer = seen.before(history[*index].call).is_none_or(|seen| seen.revision < revision);
-            is_newer
+            seen.is_new(revision, history[*index].call)
                 && revision <= deadline(*index)
                 && Evaluation::of(timeline, revision - 1, &history[*index].request).1 == events
         };
@@ -245,6 +245,11 @@ impl Seen {
     /// The observation of the highest revision before `time`.
     fn before(&self, time: Time) -> Option<&Witness> {
         self.0[..self.0.partition_point(|witness| witness.time < time)].last()
+    }
+
+    /// Whether `revision` is newer than all that were observed before `time`.
+    fn is_new(&self, revision: i64, time: Time) -> bool {
+        self.before(time).is_none_or(|witness| witness.revision < revision)
     }
 }
 
