@@ -30,9 +30,18 @@ reinstall_k3s() {
     has_file "$1" /usr/local/share/k3s-version $K3S_VERSION
 }
 
+# Tries once per start of the member. It would report more attempts as a client that keeps trying, for up to 150 s.
+check_needs_certificate() {
+    local invocation
+    invocation=$(as_root pi1 systemctl show --value --property=InvocationID bramble)
+    [ "$invocation" != "${checked_invocation-none}" ] || return 0
+    checked_invocation=$invocation
+    fails pi1 'etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/bramble-k3s/ca.crt --command-timeout=1s get /' 'deadline exceeded'
+}
+
 check_closed() {
     fails pi1 'bramble get /bootstrap/ --prefix' 'with sudo'
-    fails pi1 'etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/bramble-k3s/ca.crt --command-timeout=1s get /' 'deadline exceeded'
+    check_needs_certificate
     fails pi1 'bramble status --endpoints=http://127.0.0.1:2380 --command-timeout=1s' 'cannot get the status'
     has_file pi1 /run/k3s/elections k3s:150s
     until_true "the page is healthy" page_is '.k3s == "switched" and .health == "healthy"'
