@@ -69,9 +69,18 @@ finding() {
         grep .
 }
 
-lacks_finding() {
+# findings_match JQ_CONDITION: includes the notes of a healthy member, for which `--check` prints nothing.
+findings_match() {
     local page
-    page=$(on_board bramble status -w json) && jq -e --arg id "$1" '.findings | all(.id != $id)' <<<"$page"
+    page=$(on_board bramble status -w json) && [ "$(jq ".findings | $1" <<<"$page")" = true ]
+}
+
+lacks_finding() {
+    findings_match "all(.id != \"$1\")"
+}
+
+expect_note() {
+    eventually "bramble status should report $1 as a note" findings_match "any(.id == \"$1\" and .severity == \"note\")"
 }
 
 # expect_finding ID SEVERITY

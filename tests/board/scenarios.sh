@@ -18,7 +18,7 @@ scenario_power_cut() {
     boot
     await_service
     expect_no_loss
-    expect_finding power-cut note
+    expect_note power-cut
     must "writes should resume" write_keys 1
     (($(acknowledged | tail -n 1 | cut -d' ' -f2) > highest + 1000000)) || fail "the revision should jump by a million"
 }
