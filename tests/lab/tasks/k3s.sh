@@ -33,7 +33,7 @@ reinstall_k3s() {
 # Tries once per start of the member. It would report more attempts as a client that keeps trying, for up to 150 s.
 check_needs_certificate() {
     local invocation
-    invocation=$(as_root pi1 systemctl show --value --property=InvocationID bramble)
+    invocation=$(machine=pi1 property InvocationID)
     [ "$invocation" != "${checked_invocation-none}" ] || return 0
     checked_invocation=$invocation
     fails pi1 'etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/bramble-k3s/ca.crt --command-timeout=1s get /' 'deadline exceeded'
