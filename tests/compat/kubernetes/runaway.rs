@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bramble::pb::etcdserverpb::RangeRequest;
+use bramble::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseLeasesRequest, RangeRequest};
 use serde_json::{Value, json};
 
 use crate::support::cgroup::{Cgroup, MEMORY};
@@ -10,7 +10,7 @@ use crate::support::cluster::members::{Address, Cluster, name};
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::Kubectl;
 use crate::support::random::Random;
-use crate::support::requests::{key, prefix};
+use crate::support::requests::{keep_alive, key, prefix};
 use crate::support::wait::{until, until_within};
 use crate::support::{http, under_test};
 
@@ -27,9 +27,20 @@ const MEMORY_CAP: u64 = 128 << 20;
 const DISK_BYTES: u64 = 320 << 20;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Creates objects, `batch` at a time, until the store is full.
-fn fill(kubectl: &Kubectl, batch: usize, mut object: impl FnMut() -> Value) {
+/// Keeps Events from expiring. Otherwise, whether they fill the store would depend on the machine's speed.
+fn renew_leases(cluster: &Cluster) {
+    let client = cluster.server(cluster.leader()).client();
+    let mut renewals = keep_alive(&client);
+    for lease in client.call(&LeaseLeasesRequest {}).leases {
+        renewals.send(&LeaseKeepAliveRequest { id: lease.id });
+        renewals.recv();
+    }
+}
+
+/// Creates objects, `batch` at a time, until the store is full. Calls `before_round` before each round of writes.
+fn fill(kubectl: &Kubectl, batch: usize, mut object: impl FnMut() -> Value, before_round: impl Fn()) {
     until_within("the store to be full", TIMEOUT, Duration::ZERO, || {
+        before_round();
         let mut list = || json!({"apiVersion": "v1", "kind": "List", "items": (0..batch).map(|_| object()).collect::<Vec<_>>()});
         let writers = [(); 4].map(|()| kubectl.spawn(&["create", "--validate=false", "-f", "-"], &list().to_string()));
         let refused: usize = writers.map(|writer| writer.finish().stderr.matches("database space exceeded").count()).iter().sum();
@@ -71,9 +82,9 @@ fn recovers(size: usize) {
         let kept = || cluster.call_with_retry(0, &prefix("/registry/cluster")).kvs;
         let before = kept();
         if quota.is_some() {
-            fill(&kubectl, 5, config_map)
+            fill(&kubectl, 5, config_map, || ())
         } else {
-            fill(&kubectl, 200, || event(&mut random))
+            fill(&kubectl, 200, || event(&mut random), || renew_leases(&cluster))
         }
         let metrics = (0..size).map(|member| http::get(cluster.server(member), "/metrics").body).collect::<String>();
         assert!(
