@@ -50,6 +50,11 @@ use_present_moment() {
     sleep 2
 }
 
+# lease_renewed_after TIME: the API server renews its Lease every 10 s, which dates the server's key history.
+lease_renewed_after() {
+    [[ $(kubectl -n kube-system get leases -l apiserver.kubernetes.io/identity -o 'jsonpath={.items[0].spec.renewTime}') > $1 ]]
+}
+
 # save_object NAME: creates a ConfigMap, and waits until the backup log has it.
 save_object() {
     kubectl create configmap "$1"
@@ -91,7 +96,7 @@ prepare_section() {
         ;;
     'recovery#Revert an edit')
         shell='sudo bash'
-        save_object before-edit
+        until_true "the key history has a date after the undo" lease_renewed_after "$(date -u +%FT%T.%6NZ)"
         use_present_moment
         kubectl -n shop set image deployment/web web=typo
         ;;
