@@ -99,6 +99,8 @@ prepare_section() {
         until_true "the key history has a date after the undo" lease_renewed_after "$(date -u +%FT%T.%6NZ)"
         use_present_moment
         kubectl -n shop set image deployment/web web=typo
+        # A status update between the read and the write of `kubectl replace` would be a conflict.
+        kubectl -n shop wait --for='jsonpath={.status.replicas}=2' --timeout=2m deployment/web
         ;;
     'recovery#Rewind the whole store')
         save_object before-moment
