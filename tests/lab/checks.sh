@@ -3,7 +3,7 @@
 
 # said PATTERN: a line of the last command's output matches the extended regular expression.
 said() {
-    grep -Eq -e "$1" "$box/output" || fail "the output should match /$1/"
+    grep -Eq -e "$1" "$box/output" || fail_with_output "the output should match /$1/"
 }
 
 # has_objects BOARD CLIENT...
@@ -79,7 +79,7 @@ changes_nothing() {
 
 # fails MACHINE COMMAND_LINE PATTERN
 fails() {
-    ! attempt "$1" "$2" || fail "on $1, this should fail: $2"
+    ! attempt "$1" "$2" || fail_with_output "on $1, this should fail: $2"
     said "$3"
 }
 

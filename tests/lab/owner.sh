@@ -21,9 +21,14 @@ attempt() {
         </dev/null 2>&1 | tee "$box/output" | sed -u 's/.*\x1b\[K//; s/^/    /'
 }
 
+# fail_with_output MESSAGE: repeats the end of the last attempt's output, which the journals would push out of sight.
+fail_with_output() {
+    fail "$1"$'\n'"$(tail -n 10 "$box/output")"
+}
+
 # on MACHINE COMMAND_LINE
 on() {
-    attempt "$@" || fail "on $1, this should succeed: $2"
+    attempt "$@" || fail_with_output "on $1, this should succeed: $2"
 }
 
 # answering ANSWER MACHINE COMMAND_LINE: runs it on a terminal.

@@ -157,7 +157,7 @@ type_command() {
     sed "$adaptation" <<<"$1" | tee "$box/$host/home/pi/line" | sed "s/^/$host\$ /"
     # The transcript omits the ssh line, and the echo of the answers.
     attempt $host "printf '%s\n' ${answers:-y} | ssh -qtt localhost 'stty cols 100; $shell -eo pipefail line'" | sed -E '1d; /^ +[a-z]\r$/d' ||
-        fail "this should succeed: $1"
+        fail_with_output "this should succeed: $1"
 }
 
 # Joins the lines, which a terminal may have wrapped, and masks colours and the words with digits, which vary between runs.
@@ -180,7 +180,7 @@ run_example() {
     rest=$(normalise <"$box/output")
     for part in "${parts[@]}"; do
         read -r line <<<"$(normalise <<<"$part")"
-        [[ $rest == *"$line"* ]] || fail "\`$1\` should print: $part"
+        [[ $rest == *"$line"* ]] || fail_with_output "\`$1\` should print: $part"
         rest=${rest#*"$line"}
     done
     # The scheduler answers before a reader has typed the next command.
