@@ -10,8 +10,7 @@ fn registry_diff_shows_new_pod() {
     let server = Server::builder().kubeadm().start();
     let plane = ControlPlane::start(&server);
     let kubectl = plane.kubectl();
-    until("the default service account", || kubectl.try_json(&["get", "serviceaccount", "default"]));
-    until("the root CA config map", || kubectl.try_json(&["get", "configmap", "kube-root-ca.crt"]));
+    kubectl.wait_for_defaults("default");
     let bramble = Etcdctl::new(Version::Own, &server);
     let revision = || {
         let json: serde_json::Value = serde_json::from_str(&bramble.stdout(&["get", "none", "-w", "json"])).unwrap();

@@ -88,7 +88,7 @@ fn create_samples(kubectl: &Kubectl) {
         .replace("$CA", &json!(params.self_signed(&key).unwrap().pem()).to_string())
         .replace("$REQUEST_PEM", &BASE64_STANDARD.encode(request.pem().unwrap()))
         .replace("$REQUEST_DER", &BASE64_STANDARD.encode(request.der()));
-    until("the default service account", || kubectl.try_json(&["get", "serviceaccount", "default"]));
+    kubectl.wait_for_defaults("default");
     kubectl.run(&["create", "-f-"], &samples).success();
     kubectl.stdout(&["wait", "--for=condition=Established", "--timeout=2m", "crd", "--all"]);
     kubectl.create(&json!({"apiVersion": "example.com/v1", "kind": "Board", "metadata": {"name": "sample"}, "model": "4B"}));

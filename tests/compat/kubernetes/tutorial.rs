@@ -22,8 +22,7 @@ impl Terminal {
         let server = Server::start();
         let dir = TempDir::new().unwrap();
         let plane = ControlPlane::start(&server);
-        until("the default service account", || plane.kubectl().try_json(&["get", "serviceaccount", "default"]));
-        until("the root CA config map", || plane.kubectl().try_json(&["get", "configmap", "kube-root-ca.crt"]));
+        plane.kubectl().wait_for_defaults("default");
         for (name, program) in [("bramble", under_test()), ("kubectl", oracle("kubectl"))] {
             std::os::unix::fs::symlink(program, dir.path().join(name)).unwrap();
         }

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::support::command::{Output, Running};
 use crate::support::oracle;
+use crate::support::wait::until;
 
 /// A kubectl that talks to one apiserver.
 #[derive(Clone)]
@@ -63,6 +64,13 @@ impl Kubectl {
     #[track_caller]
     pub fn json(&self, args: &[&str]) -> Value {
         serde_json::from_str(&self.stdout(&[args, &["-o", "json"]].concat())).expect("kubectl prints JSON")
+    }
+
+    /// Waits until the controllers have given `namespace` its default service account and the root CA.
+    pub fn wait_for_defaults(&self, namespace: &str) {
+        for object in ["serviceaccount/default", "configmap/kube-root-ca.crt"] {
+            until(&format!("{object} in {namespace}"), || self.try_json(&["get", "-n", namespace, object]));
+        }
     }
 
     /// Gets a raw apiserver path. `None` if the request fails.

@@ -106,7 +106,7 @@ impl Cluster {
         let child = api.create(&carts, &json!({"apiVersion": group, "kind": "Cart", "metadata": owned(main)})).unwrap();
         api.create(&format!("/api/v1/namespaces/{release}/secrets"), &json!({"metadata": owned(child)})).unwrap();
         self.kubectl(&format!("-n {release} create secret docker-registry pull --docker-username=a --docker-password=b"));
-        until("the default service account", || api.get(&format!("/api/v1/namespaces/{release}/serviceaccounts/default")).ok());
+        self.plane.kubectl().wait_for_defaults(release);
         self.kubectl(&format!(r#"-n {release} patch serviceaccount default -p {{"imagePullSecrets":[{{"name":"pull"}}]}}"#));
     }
 
