@@ -147,7 +147,7 @@ task_k3s_playbook() {
 # A restore goes back to before a rotation of the encryption key.
 task_k3s_rotation() {
     on pi1 'sudo bramble snapshot save before.db; sudo bramble restore before.db --dry-run'
-    ! grep -q Renaming "$box/output" || fail "without a rotation, k3s should keep its files"
+    ! grep -q Renaming "$box/output" || fail_with_output "without a rotation, k3s should keep its files"
     on pi1 'sudo k3s rotate-keys; sudo bramble restore before.db --yes'
     follow pi1 'sudo systemctl restart k3s'
     check_closed

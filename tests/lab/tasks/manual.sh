@@ -123,7 +123,7 @@ check_section() {
     'README#Three commands') check_uses external ;;
     'quick-start#2. Switch k3s')
         fails pi1 'bramble status' sudo
-        [ "$(wc -l <"$box/output")" = 1 ] || fail "a missing sudo should be one line"
+        [ "$(wc -l <"$box/output")" = 1 ] || fail_with_output "a missing sudo should be one line"
         on pi1 'systemctl show bramble --property=Environment'
         said ETCD_RELAXED_PREFIXES
         ;;
@@ -215,7 +215,7 @@ run_block() {
         for line in "${@:2}"; do
             read -r _ _ _ _ _ user command <<<"$line"
             on pi1 "sudo -u $user sh -c ${command@Q}"
-            [ ! -s "$box/output" ] || fail "cron should have nothing to mail"
+            [ ! -s "$box/output" ] || fail_with_output "cron should have nothing to mail"
         done
         ;;
     dotenv)

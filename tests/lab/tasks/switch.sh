@@ -181,7 +181,7 @@ scenario_checklist() {
     checklist_step 6 '"last-write" deleted'
     check_uses sqlite
     on pi1 'sudo dpkg --purge bramble'
-    ! grep -E 'Error:|WARNING' "$box/output" || fail "a purge after leave should alarm nobody"
+    ! grep -E 'Error:|WARNING' "$box/output" || fail_with_output "a purge after leave should alarm nobody"
 }
 
 scenario_sqlite() {
@@ -346,7 +346,7 @@ check_rolls_back() {
     create_kubernetes_objects before
     # The API server's lease expires on Bramble meanwhile, which is no write.
     fails pi1 "$SWITCH --wait 25" 'own datastore again'
-    ! grep -q 'Wrote .* keys' "$box/output" || fail "without a write, k3s should get its original files"
+    ! grep -q 'Wrote .* keys' "$box/output" || fail_with_output "without a write, k3s should get its original files"
     check_uses "$1"
     check_is_finished
     [ -z "$(ls "$box/pi1/etc/rancher/k3s/config.yaml.d")" ] || fail "k3s's settings should be as before"
