@@ -44,6 +44,8 @@ ok "the Pods run again, and read their retained volume"
 
 before=$(revision)
 kubectl -n shop patch deployment web -p '{"spec":{"template":{"spec":{"nodeSelector":{"disk":"typo"}}}}}'
+# A status update between the read and the write of `kubectl replace` would be a conflict.
+kubectl -n shop wait --for='jsonpath={.status.replicas}=2' --timeout=5m deployment/web
 follow pi1 recovery 'kubectl replace' "s/--at [^ ]*/--at $before/"
 refute "the edit is reverted" "$(kubectl -n shop get deployment web -o yaml)" typo
 kubectl delete namespace/shop pv/shop
