@@ -13,7 +13,7 @@ use crate::support::{Client, Server, fixtures, released};
 
 /// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another boot id, so its directory
 /// looks as it does after a power cut. Without `wal3`, recovery then skips revisions.
-const CASES: [&str; 13] = [
+const CASES: [&str; 15] = [
     "f171c9a-64bit-wal3-clean",
     "f171c9a-64bit-wal3-killed",
     "f171c9a-64bit-auth-clean",
@@ -27,6 +27,8 @@ const CASES: [&str; 13] = [
     "b71f30b1-64bit-folded-killed",
     "9bfe48e7-64bit-auth-clean",
     "9bfe48e7-64bit-folded-killed",
+    "5cf61663-64bit-auth-clean",
+    "5cf61663-64bit-folded-killed",
 ];
 
 fn administrator(server: &Server, case: &str) -> Client {
@@ -62,7 +64,7 @@ fn data_directories_open_intact() {
 /// The checkpoint's first flash page is destroyed, so the member starts only if it can still read `db.head` and the digest.
 #[test]
 fn stored_head_repairs_the_checkpoint() {
-    for case in ["0.3.0-64bit-auth-clean", "3f2e32f-64bit-auth-clean", "b71f30b1-64bit-auth-clean", "9bfe48e7-64bit-auth-clean"] {
+    for case in CASES.into_iter().filter(|case| case.ends_with("auth-clean") && !case.starts_with("f171c9a")) {
         let mut server = Server::builder().prepare();
         fixtures::unpack(case, server.data_dir());
         let db = fs::File::options().write(true).open(db_path(server.data_dir())).unwrap();

@@ -8,6 +8,9 @@ mod interrupted;
 mod login;
 mod new_card;
 mod purge;
+// LMDB's layout depends on the word size, and the fixtures are from a 64-bit binary.
+#[cfg(target_pointer_width = "64")]
+mod released;
 mod servers;
 mod site;
 mod start;

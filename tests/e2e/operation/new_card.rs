@@ -9,7 +9,7 @@ const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const QUOTA: &str = "ETCD_QUOTA_BACKEND_BYTES=3000000000";
 
 /// The changes that an owner makes some time after the switch.
-fn customise(site: &Site, number: u8) {
+pub fn customise(site: &Site, number: u8) {
     let script = format!(
         "mkdir -p {SERVER}/cred /etc/rancher/node /etc/default; echo key >{KEY}; echo policy >{SERVER}/audit.yaml
         echo pi{number} >/etc/rancher/node/password; chmod 600 {SERVER}/token
@@ -20,7 +20,7 @@ fn customise(site: &Site, number: u8) {
 }
 
 #[track_caller]
-fn assert_is_customised(site: &Site, number: u8) {
+pub fn assert_is_customised(site: &Site, number: u8) {
     let script = format!(
         "grep -q {QUOTA} /proc/$(cat /run/service/pid)/environ; grep -q audit {CONFIG}
         test {KEY} -ot {CONFIG}; stat -c %a {KEY} {SERVER}/token; cat {KEY} {SERVER}/audit.yaml"

@@ -49,7 +49,8 @@ impl Site {
     /// Returns `None` if the test is skipped.
     pub fn boot() -> Option<Site> {
         let site = Site { boards: Boards::boot(2)?, alive: vec![1, 2], keys: Vec::new() };
-        site.boards.sh(&format!("bramble cluster init {BOARDS}")).success();
+        // Fixtures keep these certificates.
+        site.boards.sh(&format!("bramble cluster init {BOARDS} --days 65535")).success();
         for number in &site.alive {
             let unpack = format!("enter pi{number} 'cat >k3s; chmod +x k3s' <'{K3S}'");
             site.boards.sh(&format!("scp -r bramble-cluster/pi{number} pi{number}:; {unpack}")).success();
