@@ -84,6 +84,10 @@ reboot_board() {
     switch_on "$1"
 }
 
+released_version() {
+    as_root pi1 dpkg-deb --field /lab/released.deb Version
+}
+
 # configures_k3s BOARD: whether the board has a release that writes k3s's settings, which 0.3.0 does not.
 configures_k3s() {
     [[ -e $box/$1/usr/bin/bramble && $(as_root "$1" bramble --version) != 'bramble 0.3.'* ]]

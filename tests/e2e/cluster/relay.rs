@@ -293,12 +293,23 @@ fn lose_target(cluster: &mut Cluster, load: &Load, fault: fn(&mut Cluster, Id)) 
     load.wait_for(OPERATIONS);
 }
 
-#[test]
-fn linearizable_when_a_relay_target_dies() {
-    let mut cluster = start(5, |_, builder| builder);
+fn check_lost_target(mut cluster: Cluster, name: &str) {
     let record =
         under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, _| lose_target(cluster, load, Cluster::kill));
-    record.check("cluster-relay");
+    record.check(name);
+}
+
+#[test]
+fn linearizable_when_a_relay_target_dies() {
+    check_lost_target(start(5, |_, builder| builder), "cluster-relay");
+}
+
+/// Checks the history of clients that a member of `release` relays to upgraded members, and then the reverse.
+pub fn check_relays_with(release: &Path) {
+    for (local, others) in [(release.to_owned(), under_test()), (under_test(), release.to_owned())] {
+        let cluster = start(5, |member, builder| builder.binary(if member == LOCAL { local.clone() } else { others.clone() }));
+        check_lost_target(cluster, "cluster-relay-mixed");
+    }
 }
 
 /// Checks the history of relayed clients while a member of a release without relays follows, and then while it leads.

@@ -82,7 +82,7 @@ task_k3s_released() {
     on pi1 'bramble get /bootstrap/ --prefix --keys-only; sudo bramble status'
     said 'run: sudo bramble k3s switch --tls'
     changes_nothing on pi1 'sudo bramble k3s switch --yes'
-    case $(as_root pi1 dpkg-deb --field /lab/released.deb Version) in
+    case $(released_version) in
     0.4.*) check_switched_by_0_4 ;;
     *) check_switched_since_0_5 ;;
     esac
