@@ -10,7 +10,7 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 RUSTDOC=$here/rustdoc.sh cargo rustdoc --locked --lib --examples -- \
     -Z unstable-options --output-format json --document-hidden-items --cap-lints allow
 cargo run --quiet --locked --manifest-path "$here/lister/Cargo.toml" --target-dir "$target/list-api" -- \
-    "$target/doc/bramble.json" >"$target/api.txt"
+    "$target/doc/merged.json" "$target/doc/bramble.json" >"$target/api.txt"
 
 if [ -n "${BLESS:-}" ]; then
     cp "$target/api.txt" "$here/api.txt"
