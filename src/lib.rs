@@ -16,7 +16,9 @@
 //! |---|---|---|
 //! | `main` | The binary's entry point | [`cli`] |
 //! | [`cli`] | Picks the command; starts and stops a server; discovery | [`ctl`], [`board::machine::service`], [`client`], [`relay`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`], [`grpc`], [`pb`] |
-//! | [`ctl`] | Operator commands, compatible with etcdctl | [`board`], [`terminal`], [`client`], [`migrate`], [`backup`], [`server::offline`], [`mvcc::HashKv`], [`grpc`], [`pb`] |
+//! | [`ctl`] | Operator commands, compatible with etcdctl | [`registry`], [`frontend`], [`board`], [`terminal`], [`client`], [`migrate`], [`backup`], [`server::offline`], [`mvcc::HashKv`], [`grpc`], [`pb`] |
+//! | [`registry`] | Reads Kubernetes's objects and their past, and undoes deletions | [`frontend`], [`board`], [`terminal`], [`client`], [`backup`], [`grpc`], [`pb`] |
+//! | [`frontend`] | The flags, help, connection and output formats that the commands share | [`board`], [`terminal`], [`client`], [`backup`], [`mvcc::HashKv`], [`grpc`], [`pb`] |
 //! | [`board`] | Administers the installed service and its cluster | [`terminal`], [`client`], [`migrate`], [`backup`], [`server`], [`pb`] |
 //! | [`terminal`] | A command's messages, progress, prompts and exit code | [`client`], [`backup`] |
 //! | [`client`] | The gRPC client of those commands and of discovery | [`grpc`], [`http2`], [`pb`] |
@@ -92,6 +94,7 @@ pub mod embed;
 pub mod error;
 mod escape;
 mod finding;
+mod frontend;
 mod go;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod grpc;
@@ -121,6 +124,7 @@ pub mod pb;
 mod pending_file;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod raft;
+mod registry;
 mod relay;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod rpc;

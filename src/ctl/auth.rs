@@ -1,8 +1,9 @@
 //! `auth enable|disable|status`
 
-use super::flags::CommandLine;
-use super::session::{Session, call_and_show};
-use super::{Exit, ROOT_NAME};
+use super::Exit;
+use crate::frontend::ROOT_NAME;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::session::{Session, call_and_show};
 use crate::pb::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest,
 };

@@ -3,11 +3,11 @@
 use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
-use super::flags::CommandLine;
-use super::native::Run;
-use super::session::invocation;
 use crate::board::backup::{self, BackupArgs};
 use crate::config::lossless;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::native::Run;
+use crate::frontend::session::invocation;
 use crate::terminal::Consent;
 
 /// Take a backup now, or send this board's backups to a disk or a bucket. Run it as root.

@@ -13,12 +13,12 @@ use futures_util::stream::FuturesUnordered;
 use smol::Timer;
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, flag, switch};
 use super::lock::signals;
-use super::prefix::prefix_range;
-use super::session::Session;
 use crate::client::{Client, Failure, block_on};
 use crate::config::value::Form;
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::prefix::prefix_range;
+use crate::frontend::session::Session;
 use crate::go::{quote, quote_bytes};
 use crate::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 

@@ -1,9 +1,9 @@
 //! An entry of the command table, and its usage text.
 
 use super::Exit;
-use super::flags::{CommandLine, Flag};
-use super::help::{Row, flag_row, page, table};
-use super::native::Native;
+use crate::frontend::flags::{CommandLine, Flag};
+use crate::frontend::help::{Row, flag_row, page, table};
+use crate::frontend::native::Native;
 
 /// A command or a group of commands.
 pub struct Command {

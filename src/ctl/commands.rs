@@ -2,27 +2,26 @@
 
 use std::io::{self, Write as _};
 
-use super::Exit;
 use super::backup::Backup;
 use super::cluster::{Cluster, use_installed_certificates};
 use super::command::{Action, Command, command, group, native, usage};
 use super::disk::Disk;
-use super::flags::{CommandLine, Flag, flag};
-use super::help::{find_command, global_flags, unknown_command};
 use super::k3s::K3s;
 use super::migrate::Migrate;
-use super::native::Native;
-use super::registry::{Registry, Undo};
 use super::restore::Restore;
 use super::status::Status;
 use super::verify::Verify;
 use super::{
-    auth, check, completion, endpoint, kv, lease, lock, maintenance, member, mirror, offline, overview, role, session, snapshot,
+    Exit, auth, check, completion, endpoint, kv, lease, lock, maintenance, member, mirror, offline, overview, role, snapshot,
     txn, user, watch,
 };
-use crate::config::ETCD_VERSION;
-use crate::config::lossless;
 use crate::config::value::Form;
+use crate::config::{ETCD_VERSION, lossless};
+use crate::frontend::flags::{CommandLine, Flag, flag};
+use crate::frontend::help::{find_command, global_flags, unknown_command};
+use crate::frontend::native::Native;
+use crate::frontend::session;
+use crate::registry::{Registry, Undo};
 use crate::terminal::wrap_for;
 
 const SNAPSHOT: Command = group(

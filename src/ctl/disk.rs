@@ -3,10 +3,10 @@
 use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
-use super::flags::CommandLine;
-use super::native::Run;
-use super::session::invocation;
 use crate::board::disk::{DiskArgs, Keep, show_location};
+use crate::frontend::flags::CommandLine;
+use crate::frontend::native::Run;
+use crate::frontend::session::invocation;
 use crate::terminal::Consent;
 
 /// Move this board's store to another disk, or adopt the store that is there. Run it as root.

@@ -6,11 +6,11 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, flag, switch};
-use super::format::{HashReport, Health, HealthReport, StatusReport};
-use super::session::{Session, check_key_is_readable};
 use crate::client::{Client, Failure, block_on};
 use crate::config::value::Form;
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::format::{HashReport, Health, HealthReport, StatusReport};
+use crate::frontend::session::{Session, check_key_is_readable};
 use crate::go::{Nanos, format_duration};
 use crate::grpc::Code;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest};

@@ -6,16 +6,16 @@ use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
 use super::cluster::arguments::{options, parse_boards};
-use super::flags::CommandLine;
-use super::native::Run;
-use super::output::Format;
-use super::session::invocation;
 use crate::board::cluster::coordinator::workspace::Options;
 use crate::board::k3s::model::{Assessment, report};
 use crate::board::k3s::several::{agent, coordinator};
 use crate::board::k3s::single::{Choice, Direction, SwitchArgs, Wishes};
 use crate::board::operation::Invocation;
 use crate::board::remote::ssh::Ssh;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::native::Run;
+use crate::frontend::output::Format;
+use crate::frontend::session::invocation;
 use crate::terminal::{Consent, LABEL_WIDTH, wrap_for};
 use crate::{escape, json};
 

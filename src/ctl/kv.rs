@@ -4,13 +4,13 @@ use std::thread;
 use std::time::Duration;
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, flag, lease_id, switch};
-use super::output::Format;
-use super::prefix::prefix_range;
-use super::session::{Session, call_and_show};
 use crate::client::{Failure, RANGE_STREAM, block_on, timeout_after};
 use crate::config::lossless;
 use crate::config::value::Form;
+use crate::frontend::flags::{CommandLine, Flag, flag, lease_id, switch};
+use crate::frontend::output::Format;
+use crate::frontend::prefix::prefix_range;
+use crate::frontend::session::{Session, call_and_show};
 use crate::go::{quote, quote_bytes};
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse};

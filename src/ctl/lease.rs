@@ -6,11 +6,11 @@ use futures_lite::future;
 use smol::Timer;
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, integer, lease_id, switch};
-use super::format::{self, Revoked, TimeToLive};
-use super::output::Format;
-use super::session::Session;
 use crate::client::{Client, Connection, Failure, Method, Renewals, block_on, timeout_after};
+use crate::frontend::flags::{CommandLine, Flag, integer, lease_id, switch};
+use crate::frontend::format::{self, Revoked, TimeToLive};
+use crate::frontend::output::Format;
+use crate::frontend::session::Session;
 use crate::grpc::Code;
 use crate::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,

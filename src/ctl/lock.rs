@@ -12,15 +12,15 @@ use bytes::Bytes;
 use futures_lite::{StreamExt, future};
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, flag, switch};
 use super::lease::KeepAlive;
-use super::prefix::prefix_range;
-use super::session::Session;
 use super::watch::ended;
-use super::watch_stream::{WatchStream, reason};
 use crate::client::{Client, block_on};
 use crate::config::lossless;
 use crate::config::value::Form;
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::prefix::prefix_range;
+use crate::frontend::session::Session;
+use crate::frontend::watch_stream::{WatchStream, reason};
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, WatchCreateRequest,

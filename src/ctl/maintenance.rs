@@ -4,10 +4,10 @@ use std::time::Instant;
 
 use super::Exit;
 use super::endpoint::{endpoints, took};
-use super::flags::{CommandLine, Flag, flag, integer, switch};
-use super::session::{Session, call_and_show};
 use crate::config::lossless;
 use crate::config::value::Form;
+use crate::frontend::flags::{CommandLine, Flag, flag, integer, switch};
+use crate::frontend::session::{Session, call_and_show};
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, DefragmentRequest};
 use crate::terminal::progress::with_elapsed;

@@ -2,13 +2,13 @@
 
 use prost::Message;
 
-use super::flags::{CommandLine, Flag, flag, integer, member_id, switch};
-use super::format::{LeaderTransfer, MembershipChange};
-use super::output::Format;
-use super::session::{Session, call_and_show};
 use super::{Exit, kv};
 use crate::config::url::Url;
 use crate::config::value::Form;
+use crate::frontend::flags::{CommandLine, Flag, flag, integer, member_id, switch};
+use crate::frontend::format::{LeaderTransfer, MembershipChange};
+use crate::frontend::output::Format;
+use crate::frontend::session::{Session, call_and_show};
 use crate::go::quote;
 use crate::pb::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,

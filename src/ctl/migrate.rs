@@ -5,12 +5,12 @@ use std::path::Path;
 use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
-use super::flags::CommandLine;
-use super::native::Run;
-use super::output::Format;
-use super::snapshot::read_identities;
 use crate::config::lossless;
 use crate::config::server_config::server_config;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::native::Run;
+use crate::frontend::output::Format;
+use crate::frontend::saved_state::read_identities;
 use crate::go::format_bytes;
 use crate::migrate::{History, Options, Outcome, Report, migrate_with};
 use crate::terminal::print_lines;

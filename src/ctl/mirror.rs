@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, flag, switch};
-use super::prefix::prefix_range;
-use super::session::{Session, log_in, login, tls};
-use super::watch_stream::{WatchStream, reason};
 use crate::client::{Client, Endpoint, Failure, Options, block_on, timeout_after};
 use crate::config::lossless;
 use crate::config::value::Form;
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::prefix::prefix_range;
+use crate::frontend::session::{Session, log_in, login, tls};
+use crate::frontend::watch_stream::{WatchStream, reason};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use crate::pb::mvccpb::event::EventType;

@@ -5,14 +5,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, flag};
-use super::output::Output;
-use super::session::show;
-use super::snapshot::{print_warnings, read_identities};
 use crate::backup;
 use crate::config::lossless;
 use crate::config::value::Form;
 use crate::error::Error;
+use crate::frontend::flags::{CommandLine, Flag, flag};
+use crate::frontend::output::Output;
+use crate::frontend::saved_state::{print_warnings, read_identities};
+use crate::frontend::session::show;
 use crate::server::offline::{check_stopped, defragment, member_of_checkpoint};
 use crate::terminal::progress::{with_elapsed, with_progress};
 

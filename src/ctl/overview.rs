@@ -1,7 +1,7 @@
 //! The top-level help of `bramble`, which lists the commands in groups.
 
 use super::command::Command;
-use super::help::{page, table};
+use crate::frontend::help::{page, table};
 
 /// The groups' headings and commands. The first has the few that the owner of a board needs.
 pub const GROUPS: [(&str, &[&str]); 6] = [

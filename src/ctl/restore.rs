@@ -3,11 +3,11 @@
 use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
-use super::flags::CommandLine;
-use super::native::Run;
-use super::session::invocation;
-use super::snapshot::read_identities;
 use crate::board::restore::{self, RestoreArgs};
+use crate::frontend::flags::CommandLine;
+use crate::frontend::native::Run;
+use crate::frontend::saved_state::read_identities;
+use crate::frontend::session::invocation;
 use crate::terminal::Consent;
 
 /// Restore this board's service from the newest good backup or salvage. Run it as root.

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, switch};
-use super::format::{Acknowledged, RoleDetails};
-use super::prefix::prefix_end;
-use super::session::{Session, call_and_show};
 use crate::config::lossless;
+use crate::frontend::flags::{CommandLine, Flag, switch};
+use crate::frontend::format::{Acknowledged, RoleDetails};
+use crate::frontend::prefix::prefix_end;
+use crate::frontend::session::{Session, call_and_show};
 use crate::pb::authpb::{Permission, permission};
 use crate::pb::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest,

@@ -3,11 +3,12 @@
 use serde::Serialize;
 
 use super::Exit;
-use super::flags::CommandLine;
-use super::format::Listing;
-use super::output::{Format, Output};
 use crate::backup::{BackupFile, Chain, Destination, Stop, format_time};
 use crate::escape;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::format::Listing;
+use crate::frontend::output::{Format, Output};
+use crate::frontend::saved_state::{destination, print_warnings};
 use crate::go::format_bytes;
 
 const COLUMNS: &[&str] = &["member", "history", "time", "revision", "size", "name", "log until", "log revision", "log size"];
@@ -20,7 +21,7 @@ pub fn list(line: &CommandLine) -> Result<(), Exit> {
         return Err(Exit::bad_args("snapshot list expects one argument: a directory or an s3:// URL"));
     }
     let mut out = Output::new(line)?;
-    let destination = super::snapshot::destination(line.args.first().map(String::as_str), line)?;
+    let destination = destination(line.args.first().map(String::as_str), line)?;
     let backups = destination.chains()?;
     let gap = |chain: &Chain| {
         Some(format!(
@@ -29,7 +30,7 @@ pub fn list(line: &CommandLine) -> Result<(), Exit> {
             chain.missing_piece()?
         ))
     };
-    super::snapshot::print_warnings(&Vec::from_iter(backups.iter().filter_map(gap)));
+    print_warnings(&Vec::from_iter(backups.iter().filter_map(gap)));
     if backups.is_empty() {
         eprintln_lossy!("{} has no scheduled backups", escape::text(&destination.to_string()));
     }

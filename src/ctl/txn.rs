@@ -3,11 +3,11 @@
 
 use std::io::{self, BufRead};
 
-use super::flags::{CommandLine, Flag, integer, switch};
-use super::session::Session;
 use super::tokenize::{split, unquote};
 use super::{Exit, kv};
 use crate::config::lossless;
+use crate::frontend::flags::{CommandLine, Flag, integer, switch};
+use crate::frontend::session::Session;
 use crate::go::quote_bytes;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;

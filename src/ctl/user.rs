@@ -1,10 +1,11 @@
 //! `user add|delete|get|list|passwd|grant-role|revoke-role`
 
-use super::flags::{CommandLine, Flag, flag, switch};
-use super::format::{Acknowledged, RoleDetails, UserDetails};
-use super::session::{Session, call_and_show};
-use super::{Exit, password};
+use super::Exit;
 use crate::config::value::Form;
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::format::{Acknowledged, RoleDetails, UserDetails};
+use crate::frontend::password;
+use crate::frontend::session::{Session, call_and_show};
 use crate::pb::authpb::UserAddOptions;
 use crate::pb::etcdserverpb::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,

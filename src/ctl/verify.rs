@@ -5,13 +5,13 @@ use std::path::Path;
 use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
-use super::flags::CommandLine;
-use super::native::Run;
-use super::output::Format;
 use super::snapshot::encoding_for;
 use super::stopped::{open_member, suggest_salvage};
 use crate::backup::{self, SnapshotWriter, Target};
 use crate::config::lossless;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::native::Run;
+use crate::frontend::output::Format;
 use crate::pending_file::{PendingFile, parent};
 use crate::server::offline::{Salvage, Verified};
 use crate::terminal::print_lines;

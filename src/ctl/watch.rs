@@ -9,14 +9,14 @@ use futures_lite::future;
 use smol::channel::{self, Receiver};
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, flag, switch};
-use super::prefix::prefix_range;
-use super::session::Session;
 use super::tokenize::split;
-use super::watch_stream::{Notification, WatchStream, reason};
 use crate::client::block_on;
 use crate::config::lossless;
 use crate::config::value::Form;
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::prefix::prefix_range;
+use crate::frontend::session::Session;
+use crate::frontend::watch_stream::{Notification, WatchStream, reason};
 use crate::go::{quote, quote_bytes};
 use crate::pb::etcdserverpb::WatchCreateRequest;
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
 use crate::board::machine::service::tuning::Tuning;
 use crate::config::LOOPBACK_TLS_DIR;
-use crate::ctl::flags::CommandLine;
-use crate::ctl::session::KUBEADM_PKI;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::session::KUBEADM_PKI;
 
 const KUBEADM_FILES: [&str; 3] = ["ca.crt", "healthcheck-client.crt", "healthcheck-client.key"];
 const KUBEADM_MANIFESTS: &str = "/etc/kubernetes/manifests";

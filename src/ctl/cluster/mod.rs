@@ -6,16 +6,16 @@ mod defaults;
 use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
-use super::flags::CommandLine;
-use super::native::Run;
-use super::output::Format;
-use super::session::invocation;
 use super::status::Status;
 use crate::board::cluster::coordinator::clients;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::member::install::{self, InstallArgs};
 use crate::board::cluster::member::{recover, rejoin};
 use crate::board::cluster::pki::roster::Board;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::native::Run;
+use crate::frontend::output::Format;
+use crate::frontend::session::invocation;
 use crate::terminal::Consent;
 use arguments::{Add, Client, Init, Move, NewCa, Remove, Renew, Replace, Revoke, Sync, parse_addresses, parse_boards};
 

@@ -6,13 +6,14 @@
 
 use argh::CommandInfoWithArgs;
 
+use super::Exit;
 use super::command::{Action, Command};
-use super::flags::{CommandLine, Flag, flag, switch};
-use super::native::to_flag;
-use super::native_help::listed_flags;
-use super::{Exit, session};
 use crate::config;
 use crate::config::value::Form;
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::native::to_flag;
+use crate::frontend::native_help::listed_flags;
+use crate::frontend::session;
 use crate::go::quote;
 
 /// Flags of `completion`.

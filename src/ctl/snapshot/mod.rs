@@ -1,27 +1,23 @@
 //! The `snapshot` commands, with the flags and output of etcdctl and etcdutl.
 
 mod save;
-mod source;
 
 use std::io::{self, BufWriter};
-use std::path::PathBuf;
 
 use super::Exit;
-use super::flags::{CommandLine, Flag, flag, switch};
-use super::output::{Format, Output};
-use super::session::show;
-use crate::backup::{Identities, RestoreOptions};
+use crate::backup::RestoreOptions;
 use crate::config::server_config::server_config;
 use crate::config::value::Form;
 use crate::config::{Config, lossless};
 use crate::escape;
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::output::{Format, Output};
+use crate::frontend::saved_state::{AT, HISTORY, MEMBER, Named, print_warnings, read_identities};
+use crate::frontend::session::show;
 use crate::migrate::KineExport;
 use crate::terminal::progress::with_progress;
-use crate::terminal::wrap_for;
 
 pub use save::{SAVE, encoding_for, save};
-use source::{AT, HISTORY, MEMBER};
-pub use source::{Named, destination};
 
 const WAL_DIR: Flag = flag("wal-dir", Form::Text, "", "the member's WAL directory, if it is outside the data directory");
 pub(super) const IDENTITY: Flag =
@@ -133,19 +129,6 @@ pub fn restore(line: &CommandLine) -> Result<(), Exit> {
         escape::text(&restored.identity.to_string())
     );
     Ok(())
-}
-
-/// Reads the files that the values of `--identity` name.
-pub fn read_identities(files: &[String]) -> Result<Identities, Exit> {
-    let paths: Vec<PathBuf> = files.iter().map(|file| lossless::path(file)).collect();
-    Ok(Identities::read(&paths)?)
-}
-
-/// Prints each warning on a line of stderr.
-pub fn print_warnings(warnings: &[String]) {
-    for warning in warnings {
-        eprintln_lossy!("{}", wrap_for(std::io::stderr(), &format!("Warning: {}", escape::text(warning)), 2));
-    }
 }
 
 fn member_config(line: &CommandLine) -> Result<Box<Config>, Exit> {

@@ -1,9 +1,9 @@
 //! Gives the commands on a status page the flags with which that page was fetched. The server cannot know them.
 
 use crate::config::is_board_certificate;
-use crate::ctl::flags::CommandLine;
 use crate::escape::shell_argument;
 use crate::finding::{COMMAND_LABEL, Finding};
+use crate::frontend::flags::CommandLine;
 
 /// The commands in findings that connect to the member. The others act on a board.
 const CLIENT_COMMANDS: [&str; 7] = ["alarm", "compaction", "defrag", "endpoint", "member", "registry", "snapshot"];
