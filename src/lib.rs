@@ -15,7 +15,7 @@
 //! | Module | Job | May use |
 //! |---|---|---|
 //! | `main` | The binary's entry point | [`cli`] |
-//! | [`cli`] | Picks the command; starts and stops a server; discovery | [`ctl`], [`board::machine::service`], [`client`], [`relay`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`], [`grpc`], [`pb`] |
+//! | [`cli`] | Picks the command; starts and stops a server; discovery | [`ctl`], [`client`], [`relay`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`], [`grpc`], [`pb`] |
 //! | [`ctl`] | Operator commands, compatible with etcdctl | [`registry`], [`frontend`], [`board`], [`terminal`], [`client`], [`migrate`], [`backup`], [`server::offline`], [`mvcc::HashKv`], [`grpc`], [`pb`] |
 //! | [`registry`] | Reads Kubernetes's objects and their past, and undoes deletions | [`frontend`], [`board`], [`terminal`], [`client`], [`backup`], [`grpc`], [`pb`] |
 //! | [`frontend`] | The flags, help, connection and output formats that the commands share | [`board`], [`terminal`], [`client`], [`backup`], [`mvcc::HashKv`], [`grpc`], [`pb`] |
@@ -56,6 +56,7 @@
 //! | [`time_text`] | Formats dates and elapsed times | |
 //! | [`json`] | JSON with Go's escaping | |
 //! | [`finding`] | A problem or an advice in a status | [`escape`] |
+//! | [`unit_status`] | The status text of the systemd unit | |
 //! | [`escape`] | Escapes untrusted text for terminals and logs | |
 //! | [`outgoing`] | The output buffer of a connection | |
 //! | [`error`] | `Error`, which goes to a client, and `Fault`, which ends the process | |
@@ -135,5 +136,6 @@ mod testing;
 mod time_text;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod transport;
+mod unit_status;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod wal;

@@ -16,11 +16,11 @@ use std::process::ExitCode;
 
 use crate::config::{self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, ExtraConfig, Notice, Program, lossless};
 use crate::error::Fault;
+use crate::unit_status::SHOW_LOG;
 use crate::{ctl, escape, host, logging};
 
 #[doc(hidden)] // for the binary
 pub use crate::go::errno_text;
-pub use serve::serve;
 
 /// Exit code for a command line that cannot be parsed.
 const USAGE: u8 = 2;
@@ -29,7 +29,7 @@ const FAILURE: u8 = 1;
 
 /// Runs the program with the process's arguments and environment, and returns its exit code.
 pub fn main() -> ExitCode {
-    dispatch(std::env::args_os(), std::env::vars_os(), serve::serve_with_extra)
+    dispatch(std::env::args_os(), std::env::vars_os(), serve_with_extra)
 }
 
 /// Like [`main`], with the caller's arguments, environment and server. `serve` receives only the settings that [`Config`] has.
@@ -46,6 +46,21 @@ pub fn run(
         log_notices(&config.notices[logged..]);
         serve(config)
     })
+}
+
+/// Serves until SIGTERM or SIGINT, shuts down cleanly, and then terminates the process with that
+/// signal. As PID 1 of a container it returns instead.
+///
+/// # Errors
+/// The fault that prevented startup or stopped the server.
+pub fn serve(config: Config) -> Result<(), Fault> {
+    let extra = ExtraConfig::of(&config);
+    serve_with_extra(config, extra)
+}
+
+/// Like [`serve`], with the settings that `config` lacks.
+fn serve_with_extra(config: Config, extra: ExtraConfig) -> Result<(), Fault> {
+    serve::serve(config, extra, discovery::discover)
 }
 
 fn dispatch(
@@ -115,7 +130,7 @@ fn start(config: Config, serve: impl FnOnce(Config) -> Result<(), Fault>) -> Exi
             Some(libc::EADDRINUSE) => "sudo ss -ltnp",
             _ if fault.is_no_space() => "df -h",
             _ if fault.is_corruption() => "sudo bramble restore",
-            _ => ctl::SHOW_LOG,
+            _ => SHOW_LOG,
         };
         systemd::failed(&fault.to_string(), command);
         log::error!(target: logging::FATAL, error:% = fault; "server exited with a fatal error");
@@ -187,7 +202,7 @@ fn usage_error(name: &str, text: &str) -> ExitCode {
 
 /// Reports why the process exits before it has a logger.
 fn report_without_logger(cause: &str) {
-    systemd::failed(cause, ctl::SHOW_LOG);
+    systemd::failed(cause, SHOW_LOG);
     print_error(&format!("{}{cause}\n", logging::fatal_prefix()));
 }
 

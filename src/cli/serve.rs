@@ -12,13 +12,12 @@ use futures_lite::{StreamExt, future};
 use smol::{Executor, channel};
 
 use super::clients::{ClientListeners, ClientSockets};
-use super::discovery::discover;
 use super::executors::Executors;
 use super::systemd;
 use crate::api::http::{HttpEndpoints, MetricsEndpoints, PeerEndpoints};
 use crate::api::v3::{Api, Limits};
 use crate::backup;
-use crate::config::{Config, ExtraConfig, ListenAddr, ListenUrl, Tls};
+use crate::config::{Config, ExtraConfig, ListenAddr, ListenUrl, MemberSource, Tls};
 use crate::data_dir::FIXTURES;
 use crate::error::{Fault, Installation, Remedy};
 use crate::host::{self, Host};
@@ -42,22 +41,18 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// default of 500 would exhaust it.
 const BLOCKING_THREADS_32_BIT: NonZero<usize> = NonZero::new(32).unwrap();
 
-/// Serves until SIGTERM or SIGINT, shuts down cleanly, and then terminates the process with that
-/// signal. As PID 1 of a container it returns instead.
+/// Finds the initial members for the `--discovery-*` flags. That needs a gRPC client, which the server lacks.
+pub type Discover = fn(&Config, &MemberSource) -> Result<Config, Fault>;
+
+/// Serves until SIGTERM or SIGINT, and then terminates the process with that signal. As PID 1 of a container it returns instead.
 ///
 /// # Errors
 /// The fault that prevented startup or stopped the server.
-pub fn serve(config: Config) -> Result<(), Fault> {
-    let extra = ExtraConfig::of(&config);
-    serve_with_extra(config, extra)
+pub fn serve(config: Config, extra: ExtraConfig, discover: Discover) -> Result<(), Fault> {
+    run(&config, extra, discover).map_err(|fault| explain(&fault, &config))
 }
 
-/// Like [`serve`], with the settings that `config` lacks.
-pub(super) fn serve_with_extra(config: Config, extra: ExtraConfig) -> Result<(), Fault> {
-    run(&config, extra).map_err(|fault| explain(&fault, &config))
-}
-
-fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
+fn run(config: &Config, extra: ExtraConfig, discover: Discover) -> Result<(), Fault> {
     host::share_one_heap();
     host::release_directories();
     if cfg!(target_pointer_width = "32") {
@@ -93,7 +88,7 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
     }
     let transport = acceptor.transport_context(config, &extra)?;
     let mut clients = ClientListeners::new(sockets.clients, connection_server.clone(), &transport, acceptor.endpoints.clone());
-    let started = start(config, extra, &host, &mut signals, acceptor, transport);
+    let started = start(config, extra, discover, &host, &mut signals, acceptor, transport);
     progress::finish();
     let Some(server) = started? else { return Ok(()) };
     let api = Api::new(server.handle(), Limits::of(config), timers.clone(), &host);
@@ -137,6 +132,7 @@ fn run(config: &Config, extra: ExtraConfig) -> Result<(), Fault> {
 fn start(
     config: &Config,
     extra: ExtraConfig,
+    discover: Discover,
     host: &Host,
     signals: &mut Signals,
     acceptor: PeerAcceptor,

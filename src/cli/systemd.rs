@@ -13,11 +13,10 @@ use futures_lite::{StreamExt as _, future};
 use sd_notify::NotifyState;
 use smol::Executor;
 
-use crate::board::machine::service::STARTING_STATUS;
-use crate::ctl::{COMMAND_SEPARATOR, FAILED_STATUS};
 use crate::error::Fault;
 use crate::escape;
 use crate::server::{Handle, WaitStatus, progress};
+use crate::unit_status::{COMMAND_SEPARATOR, FAILED_STATUS, STARTING_STATUS};
 
 const SERVING: &str = "serving clients";
 /// systemd drops a message of more than 4096 bytes.

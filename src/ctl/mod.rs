@@ -48,7 +48,6 @@ mod watch;
 pub use crate::terminal::Exit;
 pub(crate) use commands::{brief_help, first_word};
 pub use commands::{is_command, run};
-pub(crate) use status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
 // For the fuzz targets.
 #[doc(hidden)]
 pub use crate::{

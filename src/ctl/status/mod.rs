@@ -27,8 +27,6 @@ use crate::terminal::{LABEL_WIDTH, wrap_for};
 use connection::ConnectionFlags;
 use problem::critical;
 
-pub(crate) use service::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG};
-
 /// How long the first request may take. The command then looks for the cause, before it waits for the rest of its timeout.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
 

@@ -9,19 +9,14 @@ use std::process::{Command, Stdio};
 use super::Miss;
 use super::problem::critical;
 use crate::board::machine::paths::CLUSTER_DROP_IN;
-use crate::board::machine::service::{STARTING_STATUS, Unit, UnitState};
+use crate::board::machine::service::{Unit, UnitState};
 use crate::board::operation::outage;
 use crate::client::Endpoint;
 use crate::config::is_board_certificate;
 use crate::escape::shell_argument;
 use crate::finding::Finding;
+use crate::unit_status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG, STARTING_STATUS};
 
-/// The start of the status text of a server that exits with an error. The cause follows.
-pub(crate) const FAILED_STATUS: &str = "failed: ";
-/// Follows that cause, and precedes the command to run next.
-pub(crate) const COMMAND_SEPARATOR: &str = " | run: ";
-
-pub(crate) const SHOW_LOG: &str = "sudo journalctl -u bramble -n 50";
 const DEFAULT_URL: &str = "http://localhost:2379";
 
 /// `None` without systemd, or without the unit.

@@ -8,9 +8,8 @@ use std::process::{Command, Stdio};
 
 use crate::board::machine::folder;
 use crate::terminal::{Result, failure};
+use crate::unit_status::STARTING_STATUS;
 
-/// The start of the status text of a server that systemd counts as running, although it still waits. The phase follows.
-pub const STARTING_STATUS: &str = "still starting: ";
 /// The properties that a [`Unit`] has.
 const PROPERTIES: &str = "LoadState,SubState,ExecStart,Environment,EnvironmentFiles,StatusText,Result,ExecMainStatus,NRestarts,\
     Job,MainPID,UnitFileState,ExecMainStartTimestampMonotonic";
