@@ -2,7 +2,8 @@
 
 CARGO ?= cargo
 TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
-TEST = tests/nonempty.sh $(CARGO) test --locked
+# With fewer packages selected, the dependencies would get fewer features, and be built again.
+TEST = tests/nonempty.sh $(CARGO) test --locked --workspace
 # Makes the targets on its standard input, two at a time.
 MAKE_IN_PAIRS = xargs -n 1 -P 2 $(MAKE) --no-print-directory
 
@@ -22,21 +23,24 @@ RUST_VERSION = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 IS_RUST_VERSION = $(filter $(RUST_VERSION).%,$(shell $(CARGO) --version))
 DENY_WARNINGS = $(if $(CI)$(IS_RUST_VERSION),-D warnings)
 # `--examples` selects the dependencies' features that Clippy has used, so that rustdoc does not check them again.
+# The crates of `bramble` and `bramble-core` have one name, so they cannot be documented together.
+DOC = RUSTDOCFLAGS="$(DENY_WARNINGS)" $(CARGO) doc --locked --workspace --lib --examples --no-deps --document-private-items
 check: tidy ## Check formatting, the module map, lints and documentation
 	$(CARGO) fmt --check --all
 	$(CARGO) fmt --check --manifest-path fuzz/Cargo.toml
 	$(CARGO) fmt --check --manifest-path tests/compat/public_api/lister/Cargo.toml
 	$(CARGO) clippy --locked --workspace --all-targets -- $(DENY_WARNINGS)
-	RUSTDOCFLAGS="$(DENY_WARNINGS) --cfg internal_docs" $(CARGO) doc --locked --lib --examples --no-deps --document-private-items
+	$(DOC) --exclude 'bramble-co*'
+	$(DOC) --exclude bramble
 
 tidy: toolchain ## Check the module map, the links and the mutation guards' quotations, in seconds
-	$(TEST) --quiet --package tidy
+	tests/nonempty.sh $(CARGO) test --locked --quiet --package tidy
 
 # Many tests mostly wait, so more of them run at once than a small machine has cores.
 THREADS ?= 6
 DEFAULT_TESTS = --skip ::system_ --test-threads=$(THREADS)
 # Optimising the library a second time, for its unit tests, would take longer than it saves.
-UNIT_TEST = $(TEST) --profile dev --lib
+UNIT_TEST = $(TEST) --profile dev --lib --exclude bramble --exclude tidy
 BLACK_BOX_TEST = $(TEST) --no-fail-fast --test sim --test tests
 
 unit: toolchain ## Run the unit tests, which need no Go; FILTER=wal:: selects some
@@ -45,15 +49,12 @@ unit: toolchain ## Run the unit tests, which need no Go; FILTER=wal:: selects so
 # etcd is built on the core that rustc leaves idle.
 test: tidy toolchain-go ## Run all tests that need only Rust, a C compiler and Go
 	+@echo oracle test-binaries | $(MAKE_IN_PAIRS)
-	@$(MAKE) --no-print-directory --keep-going unit black-box doc-tests
+	@$(MAKE) --no-print-directory --keep-going unit black-box
 test-binaries: toolchain
 	$(UNIT_TEST) --no-run
 	$(BLACK_BOX_TEST) --no-run
 black-box: toolchain oracle ## Run the simulator and the black-box tests; FILTER=e2e::backup:: selects some
 	$(BLACK_BOX_TEST) -- $(DEFAULT_TESTS) $(FILTER)
-# This selects nothing by name, and the documentation need not have a runnable example.
-doc-tests: toolchain
-	$(CARGO) test --locked --doc
 
 clean: ## Remove the build output
 	$(CARGO) clean

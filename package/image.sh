@@ -9,9 +9,9 @@ output=${3:?usage: image.sh BINARY PLATFORM OUTPUT}
 root=$(cd "$(dirname "$0")/.." && pwd)
 epoch=${SOURCE_DATE_EPOCH:-$("$root/cross/commit.sh" | cut -d' ' -f2)}
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$root/Cargo.toml" | head -n 1)
-etcd_version=$(sed -n 's/^pub const ETCD_VERSION: &str = "\(.*\)";/\1/p' "$root/src/config/mod.rs")
+etcd_version=$(sed -n 's/^pub const ETCD_VERSION: &str = "\(.*\)";/\1/p' "$root/src/core/config/mod.rs")
 # kubeadm chooses etcd's flags by the tag, which must be a semantic version. No public registry can answer for `localhost`.
-tag=localhost/bramble/etcd:${etcd_version:?src/config/mod.rs has no ETCD_VERSION}-bramble.$version
+tag=localhost/bramble/etcd:${etcd_version:?src/core/config/mod.rs has no ETCD_VERSION}-bramble.$version
 case $platform in
 armv*) architecture="\"architecture\":\"arm\",\"variant\":\"${platform#arm}\"" ;;
 *) architecture="\"architecture\":\"$platform\"" ;;

@@ -24,7 +24,7 @@ while found:
     linked.add(package)
     # Neither what builds it nor what tests it is in the binary.
     found += [dep["pkg"] for dep in nodes[package]["deps"] if any(kind["kind"] is None for kind in dep["dep_kinds"])]
-linked.remove(metadata["resolve"]["root"])
+linked -= set(metadata["workspace_members"])
 
 texts = {}
 for package in sorted((packages[id] for id in linked), key=lambda package: (package["name"], package["version"])):

@@ -19,7 +19,7 @@ $(RELEASED_DIR)/bramble-%: | toolchain
 last-release: $(RELEASED_DIR)/bramble-$(LAST_RELEASE)
 $(RELEASED_DIR)/bramble-$(LAST_RELEASE): | toolchain
 	$(call unpack-release,$(LAST_RELEASE))
-	@! git show $(LAST_RELEASE):Cargo.toml | grep -qxF "$$(grep -m1 '^version' Cargo.toml)" || \
+	@! git show $(LAST_RELEASE):Cargo.toml | grep -qxF "$$(grep -m1 '^version =' Cargo.toml)" || \
 		{ echo "this checkout has the version of release $(LAST_RELEASE): set the next one in Cargo.toml"; exit 1; }
 	cp .cargo/config.toml $(RELEASED_DIR)/$(LAST_RELEASE)/.cargo
 	{ git show $(LAST_RELEASE):Cargo.toml | sed '/^\[profile/,$$d'; sed -n '/^\[profile/,$$p' Cargo.toml; } >$(RELEASED_DIR)/$(LAST_RELEASE)/Cargo.toml

@@ -3,24 +3,23 @@
 //! The server exits with 0 after a clean shutdown, 1 after a failed startup or a fault, and 2 if
 //! the command line cannot be parsed. The commands of [`ctl`] use etcdctl's exit codes.
 
-mod clients;
 mod discovery;
-mod executors;
-mod ready;
-mod serve;
-mod systemd;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-use crate::config::{self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, ExtraConfig, Notice, Program, lossless};
-use crate::error::Fault;
-use crate::unit_status::SHOW_LOG;
-use crate::{ctl, escape, host, logging};
+use bramble_commands::ctl;
+use bramble_core::cli::{serve, systemd};
+use bramble_core::config::{
+    self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, ExtraConfig, Notice, Program, lossless,
+};
+use bramble_core::error::Fault;
+use bramble_core::unit_status::SHOW_LOG;
+use bramble_core::{escape, host, logging};
 
 #[doc(hidden)] // for the binary
-pub use crate::go::errno_text;
+pub use bramble_core::go::errno_text;
 
 /// Exit code for a command line that cannot be parsed.
 const USAGE: u8 = 2;
@@ -58,7 +57,7 @@ pub fn serve(config: Config) -> Result<(), Fault> {
     serve_with_extra(config, extra)
 }
 
-/// Like [`serve`], with the settings that `config` lacks.
+/// Like [`serve()`], with the settings that `config` lacks.
 fn serve_with_extra(config: Config, extra: ExtraConfig) -> Result<(), Fault> {
     serve::serve(config, extra, discovery::discover)
 }
@@ -126,13 +125,7 @@ fn start(config: Config, serve: impl FnOnce(Config) -> Result<(), Fault>) -> Exi
     log_notices(&config.notices);
     let result = serve(config);
     if let Err(fault) = &result {
-        let command = match fault.errno() {
-            Some(libc::EADDRINUSE) => "sudo ss -ltnp",
-            _ if fault.is_no_space() => "df -h",
-            _ if fault.is_corruption() => "sudo bramble restore",
-            _ => SHOW_LOG,
-        };
-        systemd::failed(&fault.to_string(), command);
+        systemd::failed_with(fault);
         log::error!(target: logging::FATAL, error:% = fault; "server exited with a fatal error");
     }
     log::logger().flush();

@@ -15,7 +15,7 @@
 // `tests/compat/public_api` compiles and runs the example, which is cheaper than linking a doctest.
 
 #[doc(inline)]
-pub use crate::{
+pub use bramble_core::{
     host::Host,
     mvcc::{BudgetedResponse, RangeResult, Rows},
     server::{Handle, Server},

@@ -42,7 +42,7 @@ fn build() -> &'static str {
 /// The short commit hash, followed by `-changed` if the server's sources have uncommitted changes.
 fn commit() -> String {
     let git = |args: &[&str]| first_line(Command::new("git").args(["-C", env!("CARGO_MANIFEST_DIR")]).args(args));
-    let changed = git(&["status", "--porcelain", "--", "src", "Cargo.toml", "Cargo.lock", "build.rs"]);
+    let changed = git(&["status", "--porcelain", "--", "src", "Cargo.toml", "Cargo.lock"]);
     git(&["rev-parse", "--short", "HEAD"]) + if changed.is_empty() { "" } else { "-changed" }
 }
 

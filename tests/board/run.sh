@@ -33,7 +33,7 @@ fail() {
     exit 1
 }
 
-# skip NAME REASON: reports a missing prerequisite, in the format of src/testing.rs.
+# skip NAME REASON: reports a missing prerequisite, in the format of src/core/testing.rs.
 skip() {
     [ -z "${CI:-}" ] || fail "$1 cannot run, and CI may not skip it: $2"
     echo "SKIPPED $1: $2" | tee -a "${SKIP_LOG:-/dev/null}"

@@ -25,7 +25,7 @@ pub mod random;
 pub mod requests;
 pub mod seaweed;
 pub mod server;
-#[path = "../../src/testing.rs"]
+#[path = "../../src/core/testing.rs"]
 mod skip;
 pub mod snapshot;
 pub mod volume;

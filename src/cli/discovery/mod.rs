@@ -6,9 +6,9 @@
 mod service;
 mod srv;
 
-use crate::config::{Config, MemberSource};
-use crate::error::Fault;
-use crate::net::reach;
+use bramble_core::config::{Config, MemberSource};
+use bramble_core::error::Fault;
+use bramble_core::net::reach;
 
 /// Returns `config` with the initial members from `source`. Blocks until they are all known.
 pub(super) fn discover(config: &Config, source: &MemberSource) -> Result<Config, Fault> {

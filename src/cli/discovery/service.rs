@@ -11,13 +11,14 @@
 use std::thread;
 use std::time::Duration;
 
+use bramble_commands::client::{Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
+use bramble_core::config::{Config, DiscoveryService, parse_members};
+use bramble_core::grpc::Code;
+use bramble_core::pb::etcdserverpb::{PutRequest, RangeRequest};
+use bramble_core::pb::mvccpb::KeyValue;
+use bramble_core::server::{member_id, progress};
+
 use super::NamedUrls;
-use crate::client::{Client, Credentials, Endpoint, Failure, Options, Unary};
-use crate::config::{Config, DiscoveryService, parse_members};
-use crate::grpc::Code;
-use crate::pb::etcdserverpb::{PutRequest, RangeRequest};
-use crate::pb::mvccpb::KeyValue;
-use crate::server::{member_id, progress};
 
 /// The pause between two readings of the registry. Unlike a watch, polling needs no recovery from a lost connection or
 /// a compaction, and also notices a corrected size.
@@ -169,7 +170,7 @@ impl Registry {
     }
 
     fn call<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Obstacle> {
-        self.client.call_blocking(request, Some(self.timeout)).map_err(|failure| match failure {
+        block_on(self.client.call(request, Some(self.timeout))).map_err(|failure| match failure {
             Failure::Options(why) => Obstacle::Fatal(why),
             Failure::Status { code: Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated, message } => {
                 Obstacle::Fatal(format!("the discovery service refused ({message}): check --discovery-user and its role"))

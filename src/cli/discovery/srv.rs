@@ -2,11 +2,12 @@
 
 use std::slice;
 
+use bramble_core::config::{Config, same_urls};
+use bramble_core::net::reach;
+use bramble_core::net::resolver::LookupError;
+use bramble_core::net::resolver::srv::{self, Service};
+
 use super::NamedUrls;
-use crate::config::{Config, same_urls};
-use crate::net::reach;
-use crate::net::resolver::LookupError;
-use crate::net::resolver::srv::{self, Service};
 
 /// The members in the records of `domain`. The records have no member names, so the others are named after their URLs.
 pub(super) fn members(config: &Config, domain: &str, suffix: &str) -> Result<Vec<NamedUrls>, String> {

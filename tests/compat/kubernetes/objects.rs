@@ -129,7 +129,7 @@ fn go(args: &[&str]) -> String {
 #[ignore = "needs Go and the Kubernetes modules: make soak SUITE=kube"]
 fn soak_schema_table_is_current() {
     go(&["vet", "./schema"]);
-    go(&["run", "./schema", "-check", "../../../src/registry/schema.gz"]);
+    go(&["run", "./schema", "-check", "../../../src/commands/registry/schema.gz"]);
 }
 
 /// Kubernetes' Go modules hold an object of each kind and version, with every field set, as protobuf and as YAML.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::site::Site;
 
-const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/board/machine/paths.rs");
+const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands/board/machine/paths.rs");
 const POSTRM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/package/deb/postrm");
 
 /// The backups may be the last copy of the data.

@@ -14,7 +14,7 @@ use super::switches;
 use crate::support::command::Running;
 
 /// The paths to copy. Tests include pages of the manual, and the units.
-const PARTS: [&str; 7] = ["Cargo.toml", "Cargo.lock", "build.rs", "docs", "src", "systemd", "tests"];
+const PARTS: [&str; 6] = ["Cargo.toml", "Cargo.lock", "docs", "src", "systemd", "tests"];
 /// Binaries that the tests need. The directory is symlinked instead of copied.
 const LINKED: &str = "tests/oracle/bin";
 /// The file in the copy that holds the number of the active switch.
@@ -123,9 +123,9 @@ impl Sandbox {
     /// Inserts a runtime switch, initially off, for every guard that supports one. Returns the
     /// indices of those guards and the modified files, which are restored when dropped.
     pub fn insert_switches(&self, guards: &[Guard]) -> (BTreeSet<usize>, Vec<Restore>) {
-        let root = Path::new("src/lib.rs");
+        let root = Path::new("src/core/lib.rs");
         let mut by_file = BTreeMap::from([(root, Vec::new())]);
-        for (number, guard) in guards.iter().enumerate().filter(|(_, guard)| guard.file.starts_with("src")) {
+        for (number, guard) in guards.iter().enumerate().filter(|(_, guard)| guard.file.starts_with("src/core")) {
             by_file.entry(&guard.file).or_default().push((number, guard));
         }
         let mut switched = BTreeSet::new();
@@ -151,9 +151,9 @@ impl Sandbox {
     /// Builds the tests of a target.
     pub fn build(&self, target: Target) -> Built {
         let mut command = Command::new(env!("CARGO"));
-        command.args(["test", "--locked", "--no-run", "--message-format=json-render-diagnostics"]);
+        command.args(["test", "--locked", "--workspace", "--no-run", "--message-format=json-render-diagnostics"]);
         match target {
-            Target::Lib => command.args(["--profile", "dev", "--lib"]),
+            Target::Lib => command.args(["--profile", "dev", "--lib", "--exclude=bramble-commands"]),
             Target::Tests => command.args(["--test", "tests"]),
             Target::Sim => command.args(["--test", "sim"]),
         };

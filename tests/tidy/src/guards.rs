@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! guard a frame is synced before it counts as durable
-//! file src/wal/mod.rs
+//! file src/core/wal/mod.rs
 //! - let sync = self.sync(segment)?;
 //! + let sync = Duration::ZERO;
 //! lib wal::tests::writing::an_append_is_one_write_and_one_sync_of_whole_sectors
 //! ```
 //!
 //! The `-` lines are text that must occur exactly once in the file, and the `+` lines replace it.
-//! `lib` names a unit test of the crate, `tests` a black-box test, and `sim` a simulator test.
+//! `lib` names a unit test of `bramble-core`, `tests` a black-box test, and `sim` a simulator test.
 //! Every listed test must fail under the mutation.
 
 use std::fs;

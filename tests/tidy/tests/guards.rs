@@ -31,7 +31,7 @@ fn test_names(dir: &Path, prefix: &str, names: &mut BTreeSet<String>) {
 #[test]
 fn guards_match_the_source() {
     let mut names = BTreeSet::new();
-    for dir in ["src", "tests", "tests/sim"] {
+    for dir in ["src/core", "tests", "tests/sim"] {
         test_names(&root().join(dir), "", &mut names);
     }
     let mut problems = Vec::new();

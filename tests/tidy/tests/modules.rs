@@ -1,12 +1,12 @@
-//! Checks the module structure that `src/lib.rs` describes, by reading the product's source.
+//! Checks the module structure that the packages' `lib.rs` files describe, by reading the product's source.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Modules that hold only re-exports or test helpers. They may use any module, and any
+/// Modules that hold only re-exports, a build script or test helpers. They may use any module, and any
 /// module may use them.
-const EXEMPT: &[&str] = &["lib", "aliases", "embed", "testing"];
+const EXEMPT: &[&str] = &["lib", "build", "aliases", "testing"];
 
 /// The sans-I/O modules, which leave time, randomness and I/O to their callers.
 const PURE: &[&str] = &["raft", "lease", "auth", "http2", "grpc"];
@@ -24,6 +24,9 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
 /// Folders that only group modules by subject. The check for cycles treats those modules as siblings of the folder.
 const GROUPS: &[&str] = &["board::cluster", "board::k3s", "board::machine"];
 
+/// Stands for the root package's `cli`, which is above the map.
+const ROOT: &str = "main";
+
 /// For each module, the modules that it uses.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
@@ -36,14 +39,18 @@ struct Source {
     code: String,
 }
 
-fn src() -> PathBuf {
-    tidy::root().join("src")
+/// The directories of the packages that have a module map. Their modules have distinct names.
+fn packages() -> [PathBuf; 2] {
+    ["src/commands", "src/core"].map(|dir| tidy::root().join(dir))
 }
 
 /// All product files, except those of the [`EXEMPT`] modules.
 fn sources() -> Vec<Source> {
     let mut sources = Vec::new();
-    collect(&src(), &[], &mut sources);
+    for package in packages() {
+        collect(&package, &[], &mut sources);
+    }
+    collect(&tidy::root().join("src/cli"), &[ROOT.to_owned()], &mut sources);
     sources.retain(|source| !EXEMPT.contains(&source.module[0].as_str()));
     sources
 }
@@ -99,10 +106,10 @@ fn parse_tree(text: &mut &str, mut path: Vec<String>, found: &mut Vec<Vec<String
     }
 }
 
-/// The absolute form of every path in `code` that starts with `crate`, `bramble` or `super`.
+/// The absolute form of every path in `code` that starts with `crate`, `bramble_core` or `super`.
 fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
     let mut found = Vec::new();
-    for root in ["crate::", "bramble::", "super::"] {
+    for root in ["crate::", "bramble_core::", "super::"] {
         for (at, _) in code.match_indices(root) {
             let before = &code[..at];
             // `pub(in crate::x)` is a visibility, not an import.
@@ -124,9 +131,9 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
     found
 }
 
-/// Reads the map in `src/lib.rs`. Returns the allowed dependencies, and the support modules.
+/// Reads the map of both packages. Returns the allowed dependencies, and the support modules.
 fn map() -> (Graph, BTreeSet<String>) {
-    let lib = fs::read_to_string(src().join("lib.rs")).unwrap();
+    let lib = packages().map(|package| fs::read_to_string(package.join("lib.rs")).unwrap()).concat();
     let names = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<BTreeSet<_>>();
     let mut graph = Graph::new();
     let mut support = BTreeSet::new();
@@ -207,7 +214,7 @@ fn imports_match_the_map() {
     let (map, support) = map();
     let sources = sources();
     let mut errors = BTreeSet::new();
-    for Source { file, module, code } in &sources {
+    for Source { file, module, code } in sources.iter().filter(|source| source.module[0] != ROOT) {
         let from = &module[0];
         let Some(allowed) = map.get(from) else {
             errors.insert(format!("{from} is missing from the map"));
@@ -228,21 +235,22 @@ fn imports_match_the_map() {
             errors.insert(format!("{from} does not exist"));
         }
     }
-    assert!(errors.is_empty(), "the code and the map in src/lib.rs disagree: {errors:#?}");
+    assert!(errors.is_empty(), "the code and the map in lib.rs disagree: {errors:#?}");
 }
 
 /// Such a re-export would give a module access that the map denies it.
 #[test]
 fn no_module_reexports_another_to_the_crate() {
     for Source { file, code, .. } in sources() {
-        assert!(!code.contains("pub(crate) use crate::"), "{} re-exports another module's item", file.display());
+        let reexports = ["pub(crate) use crate::", "pub(crate) use bramble_core::"].iter().any(|form| code.contains(form));
+        assert!(!reexports, "{} re-exports another module's item", file.display());
     }
 }
 
 #[test]
 fn map_is_layered() {
     let (map, _) = map();
-    assert_eq!(cyclic_edges(&map), [""; 0], "the map in src/lib.rs has a cycle");
+    assert_eq!(cyclic_edges(&map), [""; 0], "the map in lib.rs has a cycle");
     for (from, forbidden) in FORBIDDEN {
         let reached = reachable(&map, from);
         assert!(
@@ -251,7 +259,9 @@ fn map_is_layered() {
         );
     }
     // Of the server, the commands may use only `server::offline`.
-    assert!(["rpc", "api", "server"].iter().all(|to| !map["ctl"].contains(*to)), "ctl may not use the server side");
+    for from in ["ctl", "registry", "frontend"] {
+        assert!(["rpc", "api", "server"].iter().all(|to| !map[from].contains(*to)), "{from} may not use the server side");
+    }
 }
 
 #[test]
@@ -305,7 +315,7 @@ fn wall_clock_is_read_through_host() {
         ["SystemTime::now", "UnixTime::now", "ASN1Time::now", "now_utc", "Config::builder_with_provider", "modified.elapsed"];
     for Source { file, code, .. } in sources().into_iter().filter(|source| !source.file.ends_with("host/wall_clock.rs")) {
         for name in READERS {
-            assert!(!code.contains(name), "{} uses {name}; see src/host/wall_clock.rs", file.display());
+            assert!(!code.contains(name), "{} uses {name}; see src/core/host/wall_clock.rs", file.display());
         }
     }
 }

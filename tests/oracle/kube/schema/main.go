@@ -1,8 +1,8 @@
 // Command schema generates the table with which `bramble registry` decodes Kubernetes objects.
-// The format is described in src/registry/schema.rs. Run it in tests/oracle/kube:
+// The format is described in src/commands/registry/schema.rs. Run it in tests/oracle/kube:
 //
-//	go run ./schema ../../../src/registry/schema.gz          writes the table
-//	go run ./schema -check ../../../src/registry/schema.gz   fails if the table is out of date
+//	go run ./schema ../../../src/commands/registry/schema.gz          writes the table
+//	go run ./schema -check ../../../src/commands/registry/schema.gz   fails if the table is out of date
 //
 // The field names, numbers and types come, by reflection, from the Kubernetes authors' Go modules
 // k8s.io/api, k8s.io/apimachinery, k8s.io/apiextensions-apiserver and k8s.io/kube-aggregator
@@ -138,7 +138,7 @@ func (t *table) code(typ reflect.Type) string {
 	case scalarCodes[typ.Kind()] != "":
 		return scalarCodes[typ.Kind()]
 	}
-	log.Fatalf("unsupported type %v: add it here and to src/registry/decode/protobuf.rs", typ)
+	log.Fatalf("unsupported type %v: add it here and to src/commands/registry/decode/protobuf.rs", typ)
 	return ""
 }
 

@@ -8,7 +8,7 @@ use regex_lite::Regex;
 /// The origin of some instructions.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
-    /// The source file below `src/`, or the name of the library.
+    /// The source file below `src/core/`, or the name of the library.
     pub file: String,
     /// The function that the instructions were compiled or inlined into.
     pub function: String,
@@ -106,12 +106,12 @@ impl Names {
     }
 }
 
-/// Maps a source path to a file below `src/` or to the name of a library.
+/// Maps a source path to a file below `src/core/` or to the name of a library.
 fn origin(path: &str) -> String {
     let dependency = Regex::new(r"/registry/src/[^/]+/([A-Za-z0-9_-]+?)-\d").unwrap();
-    let ours = Regex::new(&format!(r"^(?:{}/|bramble/)?src/(.+)$", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let ours = Regex::new(&format!(r"^(?:{}/|bramble/)?src/(?:core/)?(.+)$", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let file = path.rsplit('/').next().unwrap_or_default();
-    if path.contains("/dlmalloc-") || path.contains("src/host/heap") {
+    if path.contains("/dlmalloc-") || path.contains("src/core/host/heap") {
         MALLOC.to_owned()
     } else if let Some(found) = dependency.captures(path) {
         found[1].to_owned()
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn exclusive_costs_and_allocations_are_parsed() {
         let text = "events: Ir\n\nfl=(1) /rustc/1/library/core/a.rs\nfn=(1) bramble::x::y::h0123456789abcdef\n10 5\n+3 7\ncfn=(2) malloc\n\
-                    calls=3 20 \n* 900\nfi=(2) src/wal/mod.rs\n12 1\nfe=(1)\n* 2\n\nfn=(2)\n20 900\n";
+                    calls=3 20 \n* 900\nfi=(2) src/core/wal/mod.rs\n12 1\nfe=(1)\n* 2\n\nfn=(2)\n20 900\n";
         let profile = Profile::read(text);
         let location = |file: &str, function: &str| Location { file: file.to_owned(), function: function.to_owned() };
         let expected = [(location("std", "malloc"), 900), (location("std", "x::y"), 14), (location("wal/mod.rs", "x::y"), 1)];

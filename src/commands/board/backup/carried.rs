@@ -1,0 +1,132 @@
+//! Keeps a copy of the board's description in the data directory.
+//!
+//! Only root can read the originals. The server reads the copy for each backup, so a change needs no restart. On another disk, the
+//! copy also outlives the card together with its store.
+
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use bramble_core::backup::{Attachments, Requests};
+use bramble_core::data_dir::DataDir;
+
+use crate::board::description::{BackupTarget, Description, KUBEADM_PKI, capture};
+use crate::board::k3s::model::datastore::place_tombstone;
+use crate::board::k3s::model::files::{CONFIG_DIR, NODE_PASSWORD};
+use crate::board::k3s::model::installation::{Activity, TOKEN};
+use crate::board::k3s::model::{Assessment, Installation, K3sFacts, K3sRecord, Role, report};
+use crate::board::machine::service::{Service, Unit, k3s};
+use crate::board::operation::pending;
+use crate::terminal::Result;
+
+/// `bramble-files.path` watches the same paths.
+const PLACES: [&str; 4] = [TOKEN, NODE_PASSWORD, CONFIG_DIR, KUBEADM_PKI];
+/// Marks the entries of `ETCD_BACKUP_INCLUDE` by which release 0.3.0 passed these files.
+const CREDENTIAL_MARK: &str = "=backup-file-";
+/// How long the files must stay unchanged. An installation writes many, and a backup for each would push the older ones out.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// How long an unsettled k3s is awaited. After that, the timer takes over.
+const K3S_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same for a start that has not failed. After an upgrade, a small board may need minutes.
+const K3S_START_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Updates the copy in `dirs`, and returns whether the change calls for a backup.
+/// `target` is the one that the backups are about to get.
+pub(super) fn refresh(dirs: &DataDir, target: Option<&BackupTarget>) -> Result<bool> {
+    let copy = Attachments::load(&dirs.carried_files()).ok();
+    let files = capture(&copy.clone().unwrap_or_default(), target)?;
+
+    // A restore or a switch may have replaced the copy, and the store, meanwhile.
+    if copy.as_ref() != Some(&files) && Attachments::load(&dirs.carried_files()).ok() == copy {
+        files.store(&dirs.carried_files())?;
+    }
+    Ok(copy.as_deref().map(Description::essentials) != Some(Description::essentials(&files)))
+}
+
+/// Updates the copy before a backup. A failure is no obstacle: a full or failing data disk is when a backup matters most.
+pub fn refresh_or_warn(dirs: &DataDir, target: Option<&BackupTarget>) {
+    if let Err(error) = refresh(dirs, target) {
+        println_escaped!("Warning: backups may lack Kubernetes's current files: {error}");
+    }
+}
+
+/// The job of `bramble-files.service`: updates the copy and the reports for the status, and asks for a backup if one is due. It takes no
+/// lock, because it runs whenever another command starts the service.
+pub fn follow_change() -> Result<()> {
+    let Some(data_dir) = Unit::query()?.variable("ETCD_DATA_DIR")? else { return Ok(()) };
+    let dirs = DataDir::at(Path::new(&data_dir));
+    if !dirs.member.exists() {
+        return Ok(());
+    }
+    pending::publish();
+    let start = Instant::now();
+    let mut is_due = false;
+    // systemd does not watch while this runs, so the last step is always a comparison.
+    loop {
+        let is_unsettled = start.elapsed() < time_to_settle();
+        protect_new_server();
+        let report = report::publish();
+        let has_changed = refresh(&dirs, None)?;
+        if is_due && !has_changed {
+            println_lossy!("The server's files or settings have changed. Asking for a backup.");
+            Requests::new(&dirs.member).submit()?;
+        } else if has_changed || is_unsettled {
+            sleep(SETTLE_TIME);
+        } else if report::publish() == report {
+            return Ok(());
+        }
+        is_due = has_changed;
+    }
+}
+
+/// Completes a switch that has preceded k3s's installation.
+fn protect_new_server() {
+    let (Ok(k3s), Ok(service)) = (Installation::read(), Service::inspect()) else { return };
+    let database = k3s.sqlite_path();
+    let is_switched = |facts: K3sFacts| facts.runs_on_store() && facts.has_server_settings && facts.unfinished.is_none();
+    if database.symlink_metadata().is_err()
+        && is_switched(K3sFacts::ask(&k3s, &service))
+        && let Err(fault) = place_tombstone(&database)
+    {
+        println_escaped!("Warning: {fault}");
+    }
+}
+
+/// How long k3s's state may take to change without a change of its files: it becomes ready after it has written its token, and a
+/// rotation writes the token before the store.
+fn time_to_settle() -> Duration {
+    let Some(facts) = Assessment::take().ok().and_then(|assessment| assessment.facts) else { return Duration::ZERO };
+    let is_starting = facts.is_installed() && k3s::query().is_some_and(|unit| unit.is_starting());
+    if is_starting && facts.role == Role::Server(Activity::Starting) {
+        K3S_START_TIMEOUT
+    } else if is_starting || facts.runs_on_store() && !facts.carries_token() {
+        K3S_TIMEOUT
+    } else {
+        Duration::ZERO
+    }
+}
+
+/// Prints what backups carry.
+pub fn report(dirs: &DataDir) {
+    let copy = Attachments::load(&dirs.carried_files()).unwrap_or_default();
+    let places = PLACES.into_iter().filter(|place| copy.iter().any(|file| file.path().starts_with(place)));
+    match places.collect::<Vec<_>>().join(" and ").as_str() {
+        "" => println_escaped!("No k3s token or kubeadm PKI was found. Backups will carry them once Kubernetes is installed."),
+        _ if K3sRecord::find(&copy).is_some() => println_lossy!("The backups carry k3s's token, keys, version and settings."),
+        places => println_lossy!("The backups carry {places}."),
+    }
+}
+
+/// The entries of `ETCD_BACKUP_INCLUDE` that the operator has added.
+pub fn other_includes(list: &str) -> String {
+    list.split(',').filter(|entry| !entry.contains(CREDENTIAL_MARK)).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn path_unit_watches_every_place() {
+        let unit = include_str!("../../../../systemd/bramble-files.path");
+        assert!(super::PLACES.iter().all(|place| unit.contains(&format!("PathChanged={place}\n"))));
+    }
+}

@@ -1,0 +1,122 @@
+//! Chooses the directory for backups, and gives it to the service's user.
+
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, lchown};
+use std::path::{Path, PathBuf};
+
+use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY, log_name};
+use bramble_core::config::Config;
+use bramble_core::error::Fault;
+use bramble_core::host::{Disk as _, OsDisk, Owner, retry_as_owner};
+use bramble_core::pending_file::{parent, sync_dir};
+
+use super::plan::MOUNT_PARENTS;
+use crate::board::machine::access::{self, UNUSABLE, check_value};
+use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::terminal::{CommandError, Result, failure};
+
+/// The absolute path of `given`, or of a subdirectory of it, for the backups of the service with `config`. It may not exist yet.
+pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf> {
+    let path = resolve(given)?;
+    if fs::canonicalize(DEFAULT_BACKUP_DIR).is_ok_and(|default| path == default) {
+        return Ok(DEFAULT_BACKUP_DIR.into());
+    }
+    let own = config.wal_dir.iter().chain([&config.data_dir]).filter_map(|dir| fs::canonicalize(dir).ok());
+    if let Some(dir) = own.chain(UNUSABLE.map(PathBuf::from)).find(|dir| path.starts_with(dir)) {
+        return Err(
+            failure(format!("the service cannot keep backups below {}", dir.display())).remedy("use a directory below /mnt")
+        );
+    }
+    check_value(&path.to_string_lossy(), "the directory's path")?;
+    // Under a missing mount, a missing subdirectory makes backups fail instead of filling the card.
+    Ok(if is_dedicated(&path, mounts)? { path } else { path.join(SUBDIRECTORY) })
+}
+
+/// Whether `dir` is new, and on the card although its path suggests a disk.
+pub fn is_unmounted(dir: &Path, mounts: &Mounts) -> bool {
+    MOUNT_PARENTS.iter().any(|parent| dir.starts_with(parent)) && mounts.holding(dir).is_none() && !dir.exists()
+}
+
+/// Creates `dir` if it is missing, and gives it to the service's user. `members` are the names that this board has had.
+pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<()> {
+    if dir == Path::new(DEFAULT_BACKUP_DIR) {
+        return Ok(());
+    }
+    let is_share = mounts.above(dir).any(Mount::is_remote);
+    // A share may not let root change the owner, so a new card's user takes the old id.
+    let owner = access::ensure_user(if is_share { Owner::of(dir).map(|owner| owner.user) } else { None })?;
+    if !dir.exists() {
+        create(dir, owner).map_err(|error| CommandError::from(Fault::io("create", dir, &error)).remedy(advice(dir, owner)))?;
+        return Ok(sync_dir(parent(dir)).or_else(|_| owner.act(|| sync_dir(parent(dir))))?);
+    }
+    let backups = Destination::Directory(dir.to_owned()).backups()?;
+    let is_own = |file: &BackupFile| members.iter().any(|member| file.is_of(member));
+    for backup in backups.iter().filter(|file| is_own(file)) {
+        let log = dir.join(log_name(backup));
+        let pieces = if log.is_symlink() { Vec::new() } else { OsDisk.list(&log).unwrap_or_default() };
+        for piece in &pieces {
+            give(&log.join(piece), owner);
+        }
+        give(&log, owner);
+        give(&dir.join(&backup.name), owner);
+    }
+    // Another board may still write to a share, as its present owner.
+    if !is_share || backups.iter().all(is_own) {
+        give(dir, owner);
+    }
+    Ok(())
+}
+
+/// Removes `dir` if it is empty.
+pub fn remove_empty(dir: &Path) {
+    _ = retry_as_owner(dir, || fs::remove_dir(dir));
+}
+
+/// Sentences for the error of a backup to `dir`, if the directory does not belong to the service's user.
+pub fn ownership_advice(dir: &Path) -> Option<String> {
+    let owner = access::find_user().ok()??;
+    (dir != Path::new(DEFAULT_BACKUP_DIR) && Owner::of(dir)?.user != owner.user).then(|| advice(dir, owner))
+}
+
+fn advice(dir: &Path, owner: Owner) -> String {
+    format!(
+        "{} must belong to the user bramble, whose id is {}. With NFS and root_squash, set that owner on the server. Mount FAT and \
+         SMB with uid=bramble. If another board uses the directory, name a new one",
+        dir.display(),
+        owner.user
+    )
+}
+
+/// The service's user tries first: with `root_squash`, root's directory would belong to `nobody` for good.
+fn create(dir: &Path, owner: Owner) -> io::Result<()> {
+    let create = || DirBuilder::new().mode(0o700).create(dir);
+    owner.act(create).or_else(|_| create().map(|()| give(dir, owner)))
+}
+
+fn give(path: &Path, owner: Owner) {
+    // FAT and SMB refuse, and take the owner from their mount options. The first backup shows whether those suffice.
+    _ = lchown(path, Some(owner.user), Some(owner.group));
+}
+
+/// Resolves links in `given`, of which only the last component may be missing.
+fn resolve(given: &Path) -> Result<PathBuf> {
+    let within_parent = || Some(fs::canonicalize(parent(given)).ok()?.join(given.file_name()?));
+    let path = fs::canonicalize(given).ok().or_else(within_parent);
+    path.ok_or_else(|| failure(format!("{} does not exist", parent(given).display())).remedy("mount or create it"))
+}
+
+/// Whether the service may own `dir`: it is missing, it has backups and nothing else, or it is an empty [`SUBDIRECTORY`].
+fn is_dedicated(dir: &Path, mounts: &Mounts) -> Result<bool> {
+    let names = match retry_as_owner(dir, || OsDisk.list(dir)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
+        names => names.map_err(|error| Fault::io("list", dir, &error))?,
+    };
+    let logs: Vec<String> = names.iter().filter_map(|name| BackupFile::parse(name, 0)).map(|backup| log_name(&backup)).collect();
+    let has_backups = !logs.is_empty();
+    // Partial files have a further suffix.
+    let has_other_files = names.iter().any(|name| !name.contains(".db") && !logs.contains(name));
+    let is_named_so = dir.ends_with(SUBDIRECTORY) && mounts.holding(dir).is_none_or(|mount| mount.point != dir);
+    Ok(has_backups && is_named_so || !has_other_files && (has_backups || is_named_so))
+}

@@ -1,0 +1,209 @@
+//! Continues the backups of a lost card on its successor.
+
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, thread};
+
+use bramble_core::backup::{BackupFile, Destination, Recipient, SUBDIRECTORY};
+use bramble_core::escape::shell_word;
+
+use super::change::Change;
+use super::plan::MOUNT_PARENTS;
+use super::settings;
+use crate::board::description::BackupTarget;
+use crate::board::machine::access::check_can_enter;
+use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::board::machine::service::Service;
+use crate::terminal::{CommandError, Plan, Result, failure};
+
+/// How long the search waits for a mount, which may be a dead share or a sleeping disk.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// The most entries at the top of a mount that are searched.
+const MAX_ENTRIES: usize = 200;
+const HOW_TO_SET_UP: &str = "So that they outlive the card, name a mounted disk or a bucket, as in: sudo bramble backup /mnt/usb";
+
+/// The effect of a restore on the scheduled backups.
+pub enum Resumption {
+    /// The operator has already chosen a destination, or turned backups off.
+    Settled,
+    Possible(Box<Change>),
+    /// The backups stay on the card, for this reason, if there was a destination to resume.
+    Impossible(Option<CommandError>),
+}
+
+impl Resumption {
+    /// Plans to continue after a backup in a destination. `public_keys` are those of the identities that can read it, and
+    /// `recorded` is the target that it describes.
+    pub fn plan(
+        service: &Service,
+        earlier: Option<(&Destination, &BackupFile)>,
+        public_keys: &[Recipient],
+        recorded: &BackupTarget,
+    ) -> Resumption {
+        // The trial of an interrupted run would end with the next reboot.
+        if !service.has_default_backups() && !settings::is_first_trial() {
+            return Resumption::Settled;
+        }
+        let Some((destination, backup)) = earlier else {
+            return Resumption::Impossible(
+                recorded.destination.as_ref().map(|place| failure(format!("they used to go to {place}"))),
+            );
+        };
+        let known = Vec::from_iter(public_keys.iter().map(Recipient::to_string));
+        let is_readable = recorded.recipients.split(',').any(|key| known.iter().any(|own| own == key));
+        let public_keys = if is_readable { recorded.recipients.clone() } else { known.join(",") };
+        let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or(if backup.is_encrypted { &public_keys } else { "" });
+        if backup.is_encrypted && recipients.is_empty() {
+            return Resumption::Impossible(Some(failure("they were encrypted, so they need --recipient")));
+        }
+        match Change::to(service, destination.clone(), recipients, vec![service.config.name.clone(), backup.member.clone()]) {
+            Ok(Change { destination: Some(Destination::Directory(dir)), .. }) if dir == Path::new(DEFAULT_BACKUP_DIR) => {
+                Resumption::Impossible(None)
+            }
+            Ok(change) => Resumption::Possible(Box::new(change)),
+            Err(error) => Resumption::Impossible(Some(error)),
+        }
+    }
+
+    /// Plans to send the backups to the place that had k3s's snapshots.
+    pub fn after_snapshots(service: &Service, destination: Destination) -> Resumption {
+        let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
+        let access = if let Destination::Directory(dir) = &destination { check_can_enter(dir) } else { Ok(()) };
+        match access.and_then(|()| Change::to(service, destination, recipients, vec![service.config.name.clone()])) {
+            Ok(change) => Resumption::Possible(Box::new(change)),
+            Err(error) => Resumption::Impossible(Some(error)),
+        }
+    }
+
+    /// Plans the backups of a board that has joined a cluster. It prefers the bucket of a `peer`, then a disk with backups
+    /// under this board's names, `members`, and then the peer's directory, if this board has a disk or a share mounted there.
+    pub fn like_peer(service: &Service, members: Vec<String>, peer: Option<Destination>, recipients: &str) -> Result<Resumption> {
+        if !service.has_default_backups() && !settings::is_first_trial() {
+            return Ok(Resumption::Settled);
+        }
+        let refused = |why: String| Ok(Resumption::Impossible(Some(failure(why))));
+        let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or(recipients);
+        let destination = match (peer, find_on_disks(&members)?) {
+            (Some(bucket @ Destination::Bucket(_)), _) => bucket,
+            (_, Some((dir, backup))) if backup.is_encrypted && recipients.is_empty() => {
+                return refused(format!("those in {} were encrypted, so they need --recipient", dir.display()));
+            }
+            (_, Some((dir, _))) => Destination::Directory(dir),
+            (Some(Destination::Directory(dir)), None) if Mounts::current()?.holding(&dir).is_none() => {
+                return refused(format!("the other board's go to {}, where this one has no disk", dir.display()));
+            }
+            (Some(directory), None) => directory,
+            (None, None) => return Ok(Resumption::Settled),
+        };
+        Ok(match Change::to(service, destination, recipients, members) {
+            Ok(change) => Resumption::Possible(Box::new(change)),
+            Err(error) => Resumption::Impossible(Some(error)),
+        })
+    }
+
+    /// The destination that [`Resumption::apply`] would set.
+    pub fn destination(&self) -> Option<&Destination> {
+        if let Resumption::Possible(change) = self { change.destination.as_ref() } else { None }
+    }
+
+    /// Says what [`Resumption::apply`] would do.
+    pub fn describe(&self, plan: &mut Plan) {
+        if let Resumption::Possible(change) = self
+            && let Some(destination) = &change.destination
+        {
+            let encryption =
+                if change.recipients.is_empty() { String::new() } else { format!(", encrypted for {}", change.recipients) };
+            plan.say(format!("Backups will resume to {destination}{encryption}. If this is only a rehearsal, add --no-resume."));
+        }
+    }
+
+    /// Changes the settings of the running service, or says what the backups need. The restore has succeeded either way.
+    pub fn apply(self, service: &Service) {
+        match self {
+            Resumption::Settled => {}
+            Resumption::Impossible(why) => report_not_resumed(why),
+            Resumption::Possible(change) => {
+                let outcome = change.plan(service).and_then(|plan| match plan.risks.first() {
+                    Some(risk) => Err(failure(risk.clone())),
+                    None => change.apply(service, &plan),
+                });
+                outcome.unwrap_or_else(|error| report_not_resumed(Some(error)));
+            }
+        }
+    }
+}
+
+/// Finds the earlier backups of `member` on the mounted disks, and makes the next start continue them. Otherwise prints what they
+/// need. It restarts nothing.
+pub fn resume_on_new_card(service: &Service, member: &str) {
+    if service.has_default_backups()
+        && let Err(why) = resume_found(service, member)
+    {
+        if service.boards.is_none() {
+            return report_not_resumed(Some(why));
+        }
+        println_escaped!("Backups stay on this card: {why}.");
+        println_lossy!(
+            "Unless a later line says where they go, name a mounted disk or a bucket, as in: sudo bramble backup /mnt/usb"
+        );
+    }
+}
+
+fn resume_found(service: &Service, member: &str) -> Result<()> {
+    let newest = find_on_disks(&[member.to_owned()])?;
+    let (dir, backup) = newest.ok_or_else(|| failure(format!("no mounted disk has backups of {member}")))?;
+    let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
+    let word = shell_word(&dir);
+    if backup.is_encrypted && recipients.is_empty() {
+        println_escaped!(
+            "The earlier backups are encrypted. To resume them, add your public key to: sudo bramble backup {word} --recipient"
+        );
+        return Ok(());
+    }
+    Change::to(service, Destination::Directory(dir), recipients, vec![member.to_owned()])?.write()?;
+    println_escaped!("Backups resume to {word}, which has the earlier ones of {member}.");
+    Ok(())
+}
+
+/// The newest backup of one of `members` on the mounted disks, with its directory.
+fn find_on_disks(members: &[String]) -> Result<Option<(PathBuf, BackupFile)>> {
+    let found = search(Mounts::current()?).into_iter().filter(|(_, backup)| members.iter().any(|member| backup.is_of(member)));
+    Ok(found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence)))
+}
+
+fn report_not_resumed(why: Option<CommandError>) {
+    let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+    println_escaped!("Backups stay on this card{why}.");
+    println_lossy!("{HOW_TO_SET_UP}");
+}
+
+/// The backups near the top of each disk and share, with their directories.
+fn search(mounts: Mounts) -> Vec<(PathBuf, BackupFile)> {
+    let is_disk = |mount: &Mount| {
+        let is_storage = mount.source.starts_with("/dev/") || mount.is_remote();
+        // Pods can write to their volumes, which are mounted below /var/lib.
+        let is_system =
+            mount.point.parent().is_none() || ["/var/lib", "/proc", "/run"].iter().any(|dir| mount.point.starts_with(dir));
+        is_storage && !is_system || MOUNT_PARENTS.iter().any(|parent| mount.point.starts_with(parent))
+    };
+    let (sender, results) = mpsc::channel();
+    for mount in mounts.0.into_iter().filter(is_disk) {
+        let sender = sender.clone();
+        // A mount that gets no thread, or answers too late, counts as having no backups.
+        _ = thread::Builder::new().spawn(move || _ = sender.send(search_below(&mount.point)));
+    }
+    drop(sender);
+    std::iter::from_fn(|| results.recv_timeout(SEARCH_TIMEOUT).ok()).flatten().collect()
+}
+
+fn search_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
+    let entries = fs::read_dir(top).into_iter().flatten().flatten().take(MAX_ENTRIES).map(|entry| entry.path());
+    let mut found = Vec::new();
+    for dir in entries.chain([top.to_owned()]).flat_map(|dir| [dir.join(SUBDIRECTORY), dir]) {
+        let backups = Destination::Directory(dir.clone()).backups().unwrap_or_default();
+        found.extend(backups.into_iter().map(|backup| (dir.clone(), backup)));
+    }
+    found
+}

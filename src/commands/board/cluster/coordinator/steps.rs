@@ -1,0 +1,140 @@
+//! The steps on the boards that complete a command. They are printed, or taken through `--ssh`, in the same order.
+
+use bramble_core::escape::shell_word;
+
+use super::plan::{Install, OnFailure, Rollout};
+use super::workspace::Options;
+use crate::board::cluster::pki::kubernetes::{K3S_SETTINGS, OWN_MEMBER};
+use crate::board::cluster::pki::roster::Board;
+use crate::board::machine::folder::{INSTALLED, ROSTER};
+use crate::terminal::{Plan, Result, failure, warn};
+
+/// Stops the service of a removed board for good. Its store stays in place.
+const DISABLE: &str = "systemctl disable --now bramble";
+
+/// A shell condition. The address of `board` may belong to another machine by now.
+fn is_this_board(board: &Board) -> String {
+    format!("grep -qx \"this {}\" {INSTALLED}/{ROSTER}", board.name)
+}
+
+/// The steps of a plan.
+pub struct Steps<'a> {
+    pub rollout: &'a Rollout,
+    pub options: &'a Options,
+}
+
+impl Steps<'_> {
+    /// Says what the steps would do.
+    pub fn describe(&self, plan: &mut Plan) {
+        let boards = self.rollout.directory.record.roster.join(" ", &Board::argument);
+        plan.say(format!("The boards would be: {boards}"));
+        for install in &self.rollout.installs {
+            plan.say(format!("Would install: {}{}", install.board.name, self.flags(install)));
+        }
+        plan.say("A k3s server would restart if its endpoints or certificates change. Its pods keep running.");
+        for board in &self.rollout.disabled {
+            plan.say(format!("Would disable bramble.service on {}", board.name));
+        }
+        for gap in &self.rollout.gaps {
+            plan.say(format!("Warning: {gap}."));
+        }
+    }
+
+    /// Takes the steps with `--ssh`, or else prints them.
+    pub fn take(&self) -> Result<()> {
+        if !self.options.ssh.is_enabled {
+            if !self.rollout.installs.is_empty() {
+                println_lossy!(
+                    "Next, with Bramble installed on each board, run these steps in order. With --ssh, this command runs them.\n"
+                );
+                for board in &self.rollout.disabled {
+                    println_lossy!("  ssh -t {} sudo {}", self.options.ssh.login(&board.addresses[0]), self.redirect_command());
+                }
+                self.print(&self.rollout.installs);
+            }
+            return Ok(());
+        }
+        warn(&self.rollout.gaps);
+        self.redirect_servers();
+        self.install()?;
+        for board in &self.rollout.disabled {
+            println_lossy!("\nDisabling bramble.service on {}.", board.name);
+            if let Err(why) = self.options.ssh.run_as_root_if(&board.addresses[0], &is_this_board(board), DISABLE) {
+                println_escaped!("Skipping {}: {why}. If it still runs, run `sudo {DISABLE}` there.", board.name);
+            }
+        }
+        if self.rollout.must_reach_all && !self.rollout.gaps.is_empty() {
+            return Err(failure(format!("some members may still accept revoked keys: {}", self.rollout.gaps.join("; "))));
+        }
+        println_lossy!("\nThe folders are installed.");
+        Ok(())
+    }
+
+    /// Points the k3s of each removed board at the remaining members, before its own member stops.
+    fn redirect_servers(&self) {
+        let redirect = self.redirect_command();
+        for board in &self.rollout.disabled {
+            // A server that has all endpoints needs no change, and its release may lack the command.
+            let condition = format!("{} && grep -qs {OWN_MEMBER}.$ {INSTALLED}/{K3S_SETTINGS} || exit 0", is_this_board(board));
+            if let Err(why) = self.options.ssh.run_as_root_if(&board.addresses[0], &condition, &redirect) {
+                println_escaped!("Warning: {why}. If {} stays a k3s server, run `sudo {redirect}` there.", board.name);
+            }
+        }
+    }
+
+    /// The command that points the k3s of a removed board at the remaining members.
+    fn redirect_command(&self) -> String {
+        let removals: String = self.rollout.disabled.iter().map(|board| format!(" --remove {}", board.name)).collect();
+        format!("bramble cluster install {INSTALLED}{removals}")
+    }
+
+    fn install(&self) -> Result<()> {
+        let mut failures = Vec::new();
+        let remaining = self.rollout.run(&mut |install| {
+            let name = &install.board.name;
+            let host = &install.board.addresses[0];
+            println_lossy!("\nInstalling the folder of {name} on {host}.");
+            let outcome = self.options.ssh.install(host, &self.options.dir.join(name), &self.flags(install));
+            if let Err(why) = &outcome {
+                failures.push(format!("cannot install the folder of {name}: {why}"));
+            }
+            outcome.is_ok()
+        });
+        if remaining.iter().all(|install| install.on_failure == OnFailure::Warn) {
+            for failure in &failures {
+                println_escaped!("Warning: {failure}. Later, run `bramble cluster sync --ssh`.");
+            }
+            return Ok(());
+        }
+        println_lossy!("\nThese steps remain:\n");
+        self.print(remaining);
+        Err(failure(failures.join("; "))
+            .remedy(format!("Correct the cause, and {}, or run the remaining steps", self.rollout.retry)))
+    }
+
+    /// The flags of `cluster install`, each after a space. They need no quoting.
+    fn flags(&self, install: &Install) -> String {
+        let switches = [
+            (install.new_cluster, " --new-cluster"),
+            (install.no_wait, " --no-wait"),
+            (install.is_new && self.options.consent.yes, " --yes"),
+        ];
+        let switches = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag.to_owned());
+        switches.chain(install.remove.iter().map(|name| format!(" --remove {name}"))).collect()
+    }
+
+    fn print<'b>(&self, installs: impl IntoIterator<Item = &'b Install>) {
+        let ssh = &self.options.ssh;
+        for install in installs {
+            let name = &install.board.name;
+            let source = shell_word(&self.options.dir.join(name));
+            let target = ssh.scp_target(&install.board.addresses[0]);
+            let login = ssh.login(&install.board.addresses[0]);
+            let flags = self.flags(install);
+            println_escaped!("  scp -r {source} {target} && ssh -t {login} sudo bramble cluster install {name}{flags}");
+        }
+        for board in &self.rollout.disabled {
+            println_lossy!("  ssh -t {} sudo {DISABLE}", ssh.login(&board.addresses[0]));
+        }
+    }
+}

@@ -1,0 +1,350 @@
+//! `cluster install`: makes this board match its folder.
+//!
+//! It inspects the other boards and its own store, decides (`install_plan.rs`) and asks, all before it stops the service. The
+//! drop-in is written last: until then, a reboot starts the old configuration.
+
+use std::mem::discriminant;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Instant;
+
+use bramble_core::config::{Tls, lossless};
+use bramble_core::escape::shell_argument;
+use bramble_core::pb::etcdserverpb::ResponseHeader;
+
+use super::install_plan::{Action, Decision, Doubt, Folder, InstallFacts};
+use super::restart::StartedWith;
+use super::settings::MemberSettings;
+use super::{configuration, endpoints, founding, peer_urls, rejoin, removal, report};
+use crate::board::backup::resume_on_new_card;
+use crate::board::cluster::pki::certificates;
+use crate::board::cluster::pki::kubernetes::Endpoints;
+use crate::board::cluster::pki::record::{Record, read_list};
+use crate::board::cluster::pki::roster::{Board, PEER_PORT};
+use crate::board::k3s::model;
+use crate::board::k3s::model::handover::is_held;
+use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED};
+use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
+use crate::board::machine::service::Service;
+use crate::board::machine::service::tuning::{LAZYTIME, LAZYTIME_NOTICE, LOW_WEAR_ENDS, Tuning};
+use crate::board::machine::store::{Aside, Store};
+use crate::board::operation::{self, Invocation, Kind, Operation, location_word};
+use crate::board::remote::membership::{self, Others, Quorum};
+use crate::board::remote::probe;
+use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
+use crate::terminal::{ADD_YES, CommandError, Question, Result, failure, misuse, warn};
+
+/// The flags of the command.
+pub struct InstallArgs {
+    /// `--new-cluster`: the operator has agreed to found the cluster.
+    pub new_cluster: bool,
+    /// `--no-wait`: a missing quorum is no error.
+    pub no_wait: bool,
+    /// `--remove`: the names of the members to remove.
+    pub remove: Vec<String>,
+    /// `--yes`: the operator has agreed to give up a store with other data.
+    pub yes: bool,
+}
+
+/// One run of the command, after its inspection.
+struct Installer<'a> {
+    /// Has the folder's boards and client certificate.
+    service: Service,
+    dir: &'a Path,
+    options: &'a InstallArgs,
+    facts: InstallFacts,
+    /// The record to install.
+    record: Record,
+    settings: MemberSettings,
+    endpoints: Endpoints,
+}
+
+/// Installs the folder `dir`, and returns when this board is a voting member.
+pub fn run(dir: &str, options: &InstallArgs, invocation: &Invocation) -> Result<()> {
+    let path = &lossless::path(dir);
+    let board = check_folder(path, options).map_err(CommandError::unchanged)?.board;
+    let removals: String = options.remove.iter().map(|name| format!(" --remove {}", shell_argument(name))).collect();
+    let by_hand = format!("sudo bramble cluster install {}{removals}", location_word(dir));
+    // The copy that `--ssh` makes has another name, and ends with the connection.
+    let line =
+        if path.ends_with(&board.name) || path == Path::new(INSTALLED) { by_hand } else { "bramble cluster sync --ssh".into() };
+    operation::run(Kind::Install, Some(line), invocation, |operation| install(path, options, operation))
+}
+
+/// Fails unless `dir` is an intact folder of this board.
+fn check_folder(dir: &Path, options: &InstallArgs) -> Result<Folder> {
+    let folder = read_folder(dir)?;
+    if options.remove.contains(&folder.board.name) && dir != Path::new(INSTALLED) {
+        return Err(misuse(format!("{} cannot remove itself", folder.board.name)).remedy("use --remove on a board that stays"));
+    }
+    certificates::check(dir)?;
+    check_is_this_board(&folder.board).map(|()| folder)
+}
+
+/// Like [`run`], within a command that holds the lock.
+pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Result<()> {
+    let folder = check_folder(dir, options)?;
+    let board = folder.board.clone();
+    if options.remove.contains(&board.name) {
+        return endpoints::use_other_members(&folder, &options.remove, operation);
+    }
+    let mut service = Service::inspect_directories()?;
+    service.check_disk_is_mounted()?;
+    service.boards = Some((folder.record.roster.clone(), board.clone()));
+    service.tls = client_tls(dir, &folder.record);
+    let (facts, mut others) = inspect(&service, dir, folder, options)?;
+    let endpoints = endpoints::choose(&mut others, &board.name);
+    let (mut record, warnings) = facts.record()?;
+    // The revocations also outlast a damaged or half-installed folder.
+    record.revoked.merge(&read_list(&Path::new(INSTALLED).join(REVOKED)).unwrap_or_default());
+    warn(&warnings);
+    service.boards = Some((record.roster.clone(), board.clone()));
+    let settings = MemberSettings::new(&record.roster, &board).adapt_to(&service.found)?;
+    let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;
+    let mut plan = report::plan(&decision, &board.name, &options.remove);
+    if service.tuning.low_wear && facts.installed.is_none() {
+        plan.say(format!("Warning: {LOW_WEAR_ENDS}."));
+    }
+    if !folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME)) {
+        plan.say(LAZYTIME_NOTICE);
+    }
+    plan.question = match &decision.1 {
+        Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => {
+            Question::DespiteYes("Found a new cluster?", "To go ahead, add --new-cluster")
+        }
+        Some(Doubt::GiveUp(_)) if !options.yes => Question::DespiteYes("Give up this board's store?", ADD_YES),
+        Some(Doubt::GiveUp(_)) | None => Question::IfRisky,
+    };
+    match (operation.agree(&plan), &decision.1) {
+        (Ok(true), _) => {
+            Installer { service, dir, options, facts, record, settings, endpoints }.act(&decision, others, operation)
+        }
+        (Err(error), Some(Doubt::GiveUp(problem))) => Err(error.within(&format!("this board's store {problem}:"))),
+        (answer, _) => answer.map(drop),
+    }
+}
+
+fn read_folder(dir: &Path) -> Result<Folder> {
+    let (record, Some(board)) = Record::read(dir)? else {
+        return Err(failure(format!("{} is not a board's folder", dir.display())).remedy("name the one for this board inside it"));
+    };
+    let path = dir.join(CA_CERT);
+    let ca = certificates::certified_key(&folder::read(&path)?);
+    let ca = ca.ok_or_else(|| failure(format!("{} is damaged", path.display())).remedy("Copy the folder again"))?;
+    Ok(Folder { board, ca, keys: certificates::fingerprints(dir)?, record })
+}
+
+/// The folder's client certificate. An old folder must not trust a card that this board knows to be revoked.
+fn client_tls(dir: &Path, record: &Record) -> Tls {
+    let tls = certificates::tls(dir, CLIENT_CERT, CLIENT_KEY);
+    let installed = Path::new(INSTALLED).join(REVOKED);
+    let is_complete = read_list(&installed).is_ok_and(|list| !list.0.is_empty() && list.count_missing(&record.revoked) == 0);
+    if is_complete { Tls { crl_file: Some(installed), ..tls } } else { tls }
+}
+
+fn inspect(service: &Service, dir: &Path, folder: Folder, options: &InstallArgs) -> Result<(InstallFacts, Others)> {
+    let Folder { board, record, .. } = &folder;
+    let installed = if Path::new(CLUSTER_DROP_IN).exists() { read_folder(Path::new(INSTALLED)).ok() } else { None };
+    let is_running_member =
+        service.found.is_running() && service.variable("ETCD_LISTEN_PEER_URLS").is_some() && !service.has_loopback_tls();
+    let is_update = is_running_member && installed.as_ref().is_some_and(|old| old.ca == folder.ca);
+    let others = if is_update && service.local_status().is_ok_and(|status| status.leader != 0) {
+        Quorum::at(membership::local_client(&service.tls))
+            .map_or_else(Others::Unknown, |quorum| Others::Running(Box::new(quorum)))
+    } else if is_update && !board.replaces.contains(&board.name) {
+        // An update does not depend on the others, and without a quorum each would cost a timeout.
+        Others::Unknown("this board's member has no leader".into())
+    } else {
+        Others::find(&record.roster, board, &service.tls)
+    };
+    let facts = InstallFacts {
+        folder,
+        installed,
+        peers: probe::records(&service.other_boards(), &service.tls),
+        others: others.view(),
+        is_running_member,
+        has_certificate: is_installed(dir, MEMBER_CERT)?,
+        may_found: options.new_cluster || founding::is_expected(dir, &service.config.data_dir)?,
+        remove: options.remove.clone(),
+    };
+    Ok((facts, others))
+}
+
+/// Whether the installed copy of a file equals that in `dir`.
+fn is_installed(dir: &Path, name: &str) -> Result<bool> {
+    Ok(folder::read_if_exists(&Path::new(INSTALLED).join(name))? == Some(folder::read(&dir.join(name))?))
+}
+
+/// Fails unless one of the board's addresses belongs to this machine.
+pub fn check_is_this_board(board: &Board) -> Result<()> {
+    let addresses = board.addresses.join(" or ");
+    let mut why = format!("this machine does not have the address {addresses}. Install it on {}", board.name);
+    for host in &board.addresses {
+        match membership::is_local(&format!("{host}:{PEER_PORT}")) {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(error) => why = format!("{error}. Add it to DNS or /etc/hosts, or give the boards as NAME=ADDRESS"),
+        }
+    }
+    Err(failure(format!("cannot install the folder of {}: {why}", board.name)))
+}
+
+impl Installer<'_> {
+    fn act(self, decision: &Decision, others: Others, operation: &Operation) -> Result<()> {
+        let identity = match decision.0 {
+            Action::Rejoin => return self.rejoin(operation),
+            Action::Update => self.update()?,
+            Action::Keep | Action::Join(_) | Action::Found => self.start(decision, others)?,
+        };
+        folder::remove(Path::new(FOUNDING_SETTINGS))?;
+        let completed = self.complete(&identity);
+        // k3s needs the new settings even if the quorum is still missing.
+        let followed = self.update_k3s(completed.is_ok() && !self.options.no_wait);
+        completed.and(followed)
+    }
+
+    fn update_k3s(&self, waits: bool) -> Result<()> {
+        let former = self.facts.installed.iter().flat_map(|old| &old.record.roster.boards);
+        model::follow(&self.record.roster.boards.iter().chain(former).collect::<Vec<_>>(), waits)
+    }
+
+    fn rejoin(self, operation: &Operation) -> Result<()> {
+        self.write_files()?;
+        self.update_k3s(false)?;
+        rejoin::rejoin(None, operation)?;
+        removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls)
+    }
+
+    /// The number of revoked keys that this board does not know yet.
+    fn new_revocations(&self) -> usize {
+        self.facts
+            .installed
+            .as_ref()
+            .map_or(self.record.revoked.0.len(), |old| old.record.revoked.count_missing(&self.record.revoked))
+    }
+
+    /// Gives the running member this folder's files. Returns its ids.
+    fn update(&self) -> Result<ResponseHeader> {
+        let process = StartedWith::inspect(&self.service.found)?;
+        // A revoked member is cut off once the list is installed. If it leads, or is one of two, it cannot be removed after that.
+        let removed = removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls);
+        // A refusal must not keep a revocation from being installed. `complete` then reports it.
+        if self.new_revocations() == 0 && !self.options.no_wait {
+            removed?;
+        }
+        self.write_files()?;
+        process.restart_if_outdated(&self.settings, &self.record.roster, &self.service)?;
+        let identity = membership::local_identity(&self.service.tls);
+        identity.map_err(|why| failure(format!("this board's member does not respond: {why}")).remedy(SEE_LOG))
+    }
+
+    /// Starts the service with this folder's files. Returns the ids of its member.
+    fn start(&self, decision: &Decision, others: Others) -> Result<ResponseHeader> {
+        self.service.stop()?;
+        self.prepare_store(decision, others).inspect_err(|_| self.service.undo_stop())?;
+        if let (Some(dead), None) = (self.facts.folder.board.replaces.last(), &self.facts.installed) {
+            resume_on_new_card(&self.service, dead);
+        }
+        self.write_files()?;
+        self.service.start_and_ask(&|| membership::local_identity(&self.service.tls))
+    }
+
+    /// Prepares the stopped service's store, and the cluster, for this member's start.
+    fn prepare_store(&self, (action, question): &Decision, others: Others) -> Result<()> {
+        let (store, _lock) = Store::lock(&self.service.config.data_dir, self.service.config.wal_dir.as_deref())?;
+        let (final_action, final_question) = self.facts.decide(&self.record.roster, || Ok(store))?;
+        if final_action != *action || final_question.as_ref().map(discriminant) != question.as_ref().map(discriminant) {
+            return Err(failure("this board's store has been written to since its inspection")
+                .unchanged()
+                .remedy("Install again"));
+        }
+        match (action, others) {
+            (Action::Join(board), Others::Running(mut quorum)) => {
+                folder::remove(Path::new(FOUNDING_SETTINGS))?;
+                quorum.admit(&self.record.roster, board)?;
+            }
+            (Action::Found, _) => founding::write_settings(&self.facts.folder.board)?,
+            _ => return Ok(()),
+        }
+        let kind = if matches!(question, Some(Doubt::GiveUp(_))) { Aside::Old } else { Aside::Unused };
+        self.service.move_store_aside(kind).map(drop)
+    }
+
+    /// Installs the files and enables the service. The configuration is generated again from the validated roster.
+    fn write_files(&self) -> Result<()> {
+        let target = Path::new(INSTALLED);
+        folder::create_dir(target, 0o755)?;
+        self.record.write_keys(target)?;
+        if self.new_revocations() > 0 {
+            println_lossy!("Revoked keys that are new to this board: {}.", self.new_revocations());
+        }
+        if target.join(CLIENT_KEY).exists() && !is_installed(self.dir, CLIENT_KEY)? {
+            println_escaped!("This board's client key changes. Afterwards, restart any client other than k3s that uses it.");
+        }
+        // The CA comes last, so that a rerun repeats an interrupted change of it.
+        for name in [CLIENT_KEY, CLIENT_CERT, MEMBER_CERT, MEMBER_KEY, CA_CERT] {
+            folder::write(&target.join(name), &folder::read(&self.dir.join(name))?)?;
+        }
+        configuration::write(&self.settings, target, &self.record, &self.facts.folder.board, self.endpoints)?;
+        self.record.write_history(target)?;
+        folder::write(Path::new(CLUSTER_DROP_IN), &self.settings.drop_in())?;
+        // The cluster's certificates replace those for loopback. This also makes systemd read both drop-ins.
+        Tuning { tls: false, ..self.service.tuning.clone() }.write()?;
+        self.service.enable()
+    }
+
+    /// Makes the running member a voter, brings the member list in line with the folder, and prints the next step.
+    fn complete(&self, identity: &ResponseHeader) -> Result<()> {
+        // A learner lists no members, and is never part of a quorum.
+        if self.options.no_wait && probe::local(&self.service.tls).is_ok_and(|own| !own.has_quorum && !own.members.is_empty()) {
+            println_escaped!("The member runs, and has no quorum yet. Next, install the folders of the other boards.");
+            return Ok(());
+        }
+        let mut quorum = self.wait_for_quorum()?;
+        if quorum.view.id != identity.cluster_id {
+            return Err(failure(format!(
+                "this board runs cluster {:x}, but the other boards run {:x}",
+                identity.cluster_id, quorum.view.id
+            ))
+            .remedy("run `sudo systemctl stop bramble` and install again"));
+        }
+        quorum.complete(&self.facts.folder.board, identity.member_id)?;
+        peer_urls::update(&mut quorum, &self.record.roster, &self.service.tls)?;
+        if !self.options.remove.is_empty() {
+            removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls)?;
+            quorum = self.wait_for_quorum()?;
+        }
+        // The coordinator of a switch takes the next steps itself.
+        if is_held() {
+            return Ok(());
+        }
+        let missing = report::voters(&quorum.view.members, &self.record.roster, &self.facts.folder.board, &self.service.tls);
+        match missing[..] {
+            [] => println_lossy!("Next: sudo bramble status"),
+            _ => println_lossy!("Boards that have yet to join: {}.", missing.join(", ")),
+        }
+        println_escaped!("Clients need a certificate. Their settings are in {INSTALLED}: k3s.yaml, kubeadm.yaml and client.env.");
+        Ok(())
+    }
+
+    /// Prefers another board's view of the cluster: a learner has none, and this member may be in the wrong cluster.
+    fn wait_for_quorum(&self) -> Result<Quorum> {
+        let start = Instant::now();
+        loop {
+            if let Others::Running(quorum) = Others::find(&self.record.roster, &self.facts.folder.board, &self.service.tls) {
+                return Ok(*quorum);
+            }
+            match Quorum::at(membership::local_client(&self.service.tls)) {
+                Ok(quorum) => return Ok(quorum),
+                Err(why) if start.elapsed() > CHANGE_TIMEOUT => {
+                    return Err(failure(format!("the folder is installed and the member runs, but it finds no quorum: {why}"))
+                        .remedy(
+                            "Start the other boards, or install their folders too. If they are lost for good, run `sudo bramble \
+                         cluster recover`",
+                        ));
+                }
+                Err(_) => sleep(RETRY_DELAY),
+            }
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! `disk`: moves the service's store to another disk, or adopts the store that is there. It deletes and overwrites no store.
+//!
+//! ```text
+//! place.rs   the new data directory, and its settings
+//! plan.rs    which store the service uses
+//! steps.rs   the steps that change the board
+//! ```
+
+mod place;
+mod plan;
+mod steps;
+
+use bramble_core::backup::{Attachments, Staging};
+use bramble_core::config::lossless;
+use bramble_core::data_dir::DataDir;
+use bramble_core::escape::shell_word;
+use bramble_core::ext::ConfigExt as _;
+use bramble_core::host::volatility;
+use bramble_core::pending_file::parent;
+use bramble_core::server::offline::check_stopped;
+
+use super::backup::{installed_destination, resume_on_new_card, warn_of_shared_device};
+use super::description::{self, Files, Incoming};
+use super::k3s::model::connect;
+use super::k3s::model::report::print_step_after_replacement;
+use super::machine::folder;
+use super::machine::service::Service;
+use super::machine::store::Store;
+use super::operation::{self, Invocation, Kind, Operation, location_word};
+use crate::terminal::{Plan, Result, failure};
+use plan::{DiskAction, Refusal};
+
+pub use place::Place;
+pub use plan::Keep;
+pub use steps::relocate_without_store;
+
+/// `disk` without a directory.
+pub fn show_location() -> Result<()> {
+    let service = Service::inspect()?;
+    println_escaped!("The service keeps its store in {}.", service.config.data_dir.display());
+    service.check_disk_is_mounted()?;
+    println_lossy!("To move it, name a mounted disk: sudo bramble disk DIR");
+    Ok(())
+}
+
+/// The arguments of the command.
+pub struct DiskArgs {
+    pub dir: String,
+    pub keep: Option<Keep>,
+    pub invocation: Invocation,
+}
+
+impl DiskArgs {
+    /// Runs the command.
+    pub fn run(&self) -> Result<()> {
+        operation::run(Kind::Disk, Some(self.command()), &self.invocation, |operation| self.change(operation))
+    }
+
+    /// The command line, for any working directory. It leaves the choice of a store to that run, because either may change.
+    fn command(&self) -> String {
+        format!("sudo bramble disk {}", location_word(&self.dir))
+    }
+
+    fn change(&self, operation: &Operation) -> Result<()> {
+        let service = Service::inspect()?;
+        service.check_uses_variables()?;
+        if service.config.wal_dir.is_some() || service.config.dirs().wal.is_symlink() {
+            return Err(failure("the WAL is in a separate directory, and `bramble disk` moves only a whole store"));
+        }
+        let place = Place::resolve(&lossless::path(&self.dir))?;
+        if place.is(&service.config.data_dir) {
+            return stay(&service, operation);
+        }
+        Staging::check_replaceable(&place.dir)?;
+        let present = Store::inspect(&service.config)?;
+        let (disk, _) = Store::lock(&place.found, None)?;
+        println_escaped!("Present store, in {}: {}", service.config.data_dir.display(), describe(&present));
+        println_escaped!("Store in {}: {}", place.found.display(), describe(&disk));
+        let step = self.decide(&present, &disk)?;
+        let files = match step {
+            DiskAction::Adopt | DiskAction::AdoptInstead => files_of(&service, &DataDir::at(&place.found), &disk)?,
+            DiskAction::Move | DiskAction::AwaitRestore => Files::default(),
+        };
+        let mut plan = Plan { risks: risks(&service, &place, step), ..Plan::new(headline(step, &place)) };
+        if service.boards.is_some() {
+            plan.say("Meanwhile, a Kubernetes server on this board has no datastore, and may restart. Its pods keep running.");
+        }
+        if matches!(step, DiskAction::Move) {
+            plan.say(format!("To go back: sudo bramble disk {}", shell_word(&service.config.data_dir)));
+        }
+        files.describe(&mut plan);
+        plan.lines.extend(place.fstab_warning()?);
+        if operation.agree(&plan)? {
+            self.switch(&service, &place, step, &disk, &files)?;
+            finish(&service, &place, step, &disk, &files)?;
+        }
+        Ok(())
+    }
+
+    fn decide(&self, present: &Store, disk: &Store) -> Result<DiskAction> {
+        let command = self.command();
+        plan::decide(present, disk, self.keep).map_err(|refusal| match refusal {
+            Refusal::BothHoldData => failure("both stores have been used").remedy(format!(
+                "Choose one, and the other is moved aside: `{command} --keep disk` or `{command} --keep present`"
+            )),
+            Refusal::WouldServeEmpty => {
+                failure("the only store is empty").remedy(format!("To use it, run `{command} --keep disk`"))
+            }
+            Refusal::NothingToKeep => failure("--keep names a store that does not exist").remedy(format!("Run `{command}`")),
+            Refusal::PresentIsDamaged => {
+                failure("the present store is damaged").remedy("Repair it first, as `sudo bramble status` says")
+            }
+            Refusal::PresentIsMember => {
+                failure("this board's cluster relies on the present store").remedy(format!("Run `{command} --keep present`"))
+            }
+        })
+    }
+
+    fn switch(&self, service: &Service, place: &Place, step: DiskAction, disk: &Store, files: &Files) -> Result<()> {
+        service.stop()?;
+        let prepare = || {
+            let (present, lock) = Store::lock(&service.config.data_dir, None)?;
+            // Clients could write until the stop.
+            if self.decide(&present, disk)? != step {
+                return Err(failure("the present store has changed meanwhile").remedy("Run this command again"));
+            }
+            steps::fill(place, step, &service.config.dirs(), &present, disk)?;
+            Ok((present, lock))
+        };
+        let (present, _lock) = prepare().map_err(|error| {
+            service.undo_stop();
+            error.outcome("The service keeps its present store")
+        })?;
+        files.put_back()?;
+        if matches!(step, DiskAction::Adopt | DiskAction::AdoptInstead) {
+            resume_on_new_card(service, member_name(disk).unwrap_or(&service.config.name));
+        }
+        steps::commit(place, service, &present)
+    }
+}
+
+/// Serves from the data directory that the service already has.
+fn stay(service: &Service, operation: &Operation) -> Result<()> {
+    let dirs = service.config.dirs();
+    if !dirs.member.exists() && dirs.moved_link().is_symlink() {
+        let plan = Plan { risks: vec!["the service gives up the store on the other disk".into()], ..Plan::default() };
+        if operation.agree(&plan)? {
+            folder::remove(&dirs.moved_link())?;
+            println_escaped!(
+                "The move has kept the old store in a directory named *.old-N, which `restore` accepts like a backup."
+            );
+            start(service, &Store::Missing)?;
+        }
+        return Ok(());
+    }
+    println_escaped!("The service already keeps its store in {}.", dirs.root.display());
+    if service.found.is_running() && check_stopped(&dirs.root).is_ok() {
+        return Err(
+            failure("a mount hides the store that is being served").remedy("Mount that disk below /mnt instead, and name it")
+        );
+    }
+    if !service.found.is_running() && operation.agree(&Plan::default())? {
+        start(service, &Store::inspect(&service.config)?)?;
+    }
+    Ok(())
+}
+
+/// The files beside an adopted store that the board lacks.
+fn files_of(service: &Service, dirs: &DataDir, store: &Store) -> Result<Files> {
+    let files = Attachments::load(&dirs.carried_files()).inspect_err(|fault| println_escaped!("Warning: {fault}"));
+    let bootstrap = store.intact().and_then(|store| store.bootstrap.as_ref());
+    let is_alone = store.intact().is_some_and(|store| store.is_alone());
+    let mut description = description::for_this_board(&files.unwrap_or_default(), is_alone, None)?;
+    description.service.left_out.retain(|name| name != "ETCD_DATA_DIR");
+    Files::plan(service, Incoming { description: &description, bootstrap })
+}
+
+fn member_name(store: &Store) -> Option<&str> {
+    let store = store.intact()?;
+    store.members.iter().find(|member| member.id == store.member_id).map(|member| member.name.as_str())
+}
+
+fn describe(store: &Store) -> String {
+    match store {
+        Store::Missing => "none".into(),
+        Store::Unreadable(cause) | Store::Corrupt { cause, .. } => format!("damaged: {cause}"),
+        Store::Intact(store) if store.usage.is_none() => "unused".into(),
+        Store::Intact(store) => format!("{} keys at revision {}", store.keys, store.revision),
+    }
+}
+
+fn headline(step: DiskAction, place: &Place) -> String {
+    let action = match step {
+        DiskAction::Move => "Moving the present store to",
+        DiskAction::Adopt | DiskAction::AdoptInstead => "Adopting the store in",
+        DiskAction::AwaitRestore => "Changing the data directory to",
+    };
+    format!("{action} {}. The service stops meanwhile, and no store is deleted.", place.dir.display())
+}
+
+/// The consequences to which the operator must agree.
+fn risks(service: &Service, place: &Place, step: DiskAction) -> Vec<String> {
+    let risks = [
+        service.quorum_risk(),
+        volatility(parent(&place.dir)).map(|volatility| format!("the store would be {volatility}")),
+        (step == DiskAction::AwaitRestore).then(|| "the service gives up its missing store, and waits for a restore".to_owned()),
+    ];
+    risks.into_iter().flatten().collect()
+}
+
+fn finish(service: &Service, place: &Place, step: DiskAction, disk: &Store, files: &Files) -> Result<()> {
+    let is_serving = match step {
+        DiskAction::Move => service.start().map(|()| true)?,
+        DiskAction::Adopt | DiskAction::AdoptInstead => start(service, disk)?,
+        DiskAction::AwaitRestore => start(service, &Store::Missing)?,
+    };
+    if is_serving {
+        println_escaped!("bramble.service serves the store in {}.", place.dir.display());
+        if let Some(destination) = &installed_destination(service) {
+            warn_of_shared_device(destination, &place.dir);
+        }
+        if step != DiskAction::Move {
+            // The step that is printed next covers a failure.
+            _ = connect();
+            print_step_after_replacement(files.record().as_ref());
+        }
+    }
+    Ok(())
+}
+
+/// Starts the service on `store`, or prints the step that must come first. Returns whether it serves.
+fn start(service: &Service, store: &Store) -> Result<bool> {
+    let is_clustered = service.config.initial_cluster.len() > 1;
+    match store {
+        Store::Intact(store) if !store.is_alone() && !is_clustered && service.boards.is_none() => {
+            println_escaped!(
+                "The store is a cluster member's. Next, where the cluster's directory is: bramble cluster sync --ssh"
+            );
+        }
+        Store::Intact(_) => return service.start().map(|()| true),
+        _ if is_clustered => println_lossy!("Next: sudo bramble cluster rejoin"),
+        _ => println_lossy!("Next: sudo bramble restore"),
+    }
+    Ok(false)
+}

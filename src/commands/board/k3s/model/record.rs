@@ -1,0 +1,157 @@
+//! How k3s was installed: its version, flags and variables, and the service's settings for it. Backups carry this as a file.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use bramble_core::backup::Attachment;
+use bramble_core::escape::shell_argument;
+use serde::{Deserialize, Serialize};
+
+use super::config::Settings;
+use super::drop_in;
+use super::installation::{Installation, host_name};
+use crate::board::machine::service::Service;
+use crate::board::machine::service::tuning::Tuning;
+use crate::terminal::{Result, failure};
+
+/// The path under which backups carry the record. No such file exists on a board.
+pub const PATH: &str = "/var/lib/rancher/k3s/server/bramble-installation.json";
+const FORMAT_VERSION: u32 = 1;
+
+/// The record. One from a backup is untrusted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct K3sRecord {
+    version: u32,
+    /// As `v1.34.1+k3s1`.
+    pub k3s_version: Option<String>,
+    /// The unit's flags, each in one word.
+    pub flags: Vec<String>,
+    pub variables: BTreeMap<String, String>,
+    pub server_dir: PathBuf,
+    /// Whether the store has no other member, so that any board that restores it succeeds this one.
+    pub is_single: bool,
+    pub tuning: Tuning,
+    /// Release 0.5.0 neither writes nor reads this field and the next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_name: Option<String>,
+    /// The names of the unit's other variables, and the paths of the files that were beyond the limits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
+}
+
+impl K3sRecord {
+    /// Describes an installed server. It leaves out the datastore and the token, which a restore and a switch provide.
+    pub fn of(k3s: &Installation, service: &Service) -> K3sRecord {
+        let command = &k3s.settings.command;
+        let is_provided = |flag: &str| {
+            ["datastore-", "token=", "token-file=", "t="].iter().any(|start| flag.trim_start_matches('-').starts_with(start))
+        };
+        let own = drop_in::unit_variables().unwrap_or_default();
+        let variables = k3s.settings.environment.iter().filter(|variable| !own.contains(variable));
+        let (variables, others): (Vec<_>, Vec<_>) = variables.cloned().partition(|(name, _)| is_passed_on(name));
+        // The flags already have the value of a variable in the command line.
+        let is_expanded = |name: &str| k3s.unit.as_ref().is_some_and(|unit| unit.property("ExecStart").contains(name));
+        K3sRecord {
+            version: FORMAT_VERSION,
+            k3s_version: k3s.settings.program().ok().and_then(version_of),
+            flags: command.iter().filter(|word| word.starts_with('-') && !is_provided(word)).cloned().collect(),
+            variables: variables.into_iter().collect(),
+            server_dir: k3s.settings.server_dir(),
+            is_single: service.config.initial_cluster.len() <= 1,
+            // A cluster's store stays closed on a new card too, until the board has its folder again.
+            tuning: Tuning { tls: service.tuning.tls || service.boards.is_some(), ..service.tuning.clone() },
+            host_name: Some(host_name()),
+            left_out: others
+                .into_iter()
+                .map(|(name, _)| name)
+                .filter(|name| !name.starts_with("K3S_") && !is_expanded(name))
+                .collect(),
+        }
+    }
+
+    /// The record among `files`, if there is one of this format.
+    pub fn find(files: &[Attachment]) -> Option<K3sRecord> {
+        let file = files.iter().find(|file| file.path() == Path::new(PATH))?;
+        serde_json::from_slice(file.contents()).ok().filter(|record: &K3sRecord| record.version == FORMAT_VERSION)
+    }
+
+    /// The settings of the recorded server, whose configuration is among `files`.
+    pub fn settings(&self, files: &[Attachment]) -> Result<Settings> {
+        Settings::of_files(&self.flags, &Vec::from_iter(self.variables.clone()), files)
+    }
+
+    /// The owner's step if k3s would register this machine as another node than the recorded one.
+    pub fn host_name_step(&self, files: &[Attachment]) -> Option<String> {
+        let settings = self.settings(files).ok()?;
+        let node = settings.node_name(self.host_name.as_ref()?);
+        let host = host_name();
+        if settings.node_name(&host) == node {
+            return None;
+        }
+        Some(format!(
+            "This host is called {host}, but the node is {node}, and local volumes are bound to that name. Before k3s starts, \
+             correct /etc/hosts, and run: sudo hostnamectl set-hostname {}",
+            shell_argument(&node)
+        ))
+    }
+
+    /// The record as a carried file.
+    pub fn to_file(&self) -> Result<Attachment> {
+        let json = serde_json::to_vec(self).map_err(|error| failure(format!("cannot record k3s's settings: {error}")))?;
+        Ok(Attachment::new(Path::new(PATH), 0o600, json)?)
+    }
+
+    /// The command that installs the same k3s. It may hold secrets, such as the agents' token.
+    pub fn installer_line(&self) -> String {
+        let version = self.k3s_version.iter().map(|version| ("INSTALL_K3S_VERSION", version));
+        let variables = self.variables.iter().map(|(name, value)| (name.as_str(), value)).filter(|(name, _)| is_passed_on(name));
+        let assignments: String =
+            version.chain(variables).map(|(name, value)| format!("{name}={} ", shell_argument(value))).collect();
+        let flags: String = self.flags.iter().map(|flag| format!(" {}", shell_argument(flag))).collect();
+        format!("curl -sfL https://get.k3s.io | {assignments}sh -s - server{flags}")
+    }
+}
+
+/// Whether k3s's installer writes this variable to the unit's file, and the record needs it.
+fn is_passed_on(name: &str) -> bool {
+    let is_known = name.starts_with("K3S_") || name.starts_with("CONTAINERD_") || name.to_ascii_uppercase().ends_with("_PROXY");
+    let is_provided = name.starts_with("K3S_DATASTORE_") || name.starts_with("K3S_TOKEN");
+    is_known && !is_provided && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
+/// The program prints `k3s version v1.34.1+k3s1 (COMMIT)`.
+pub fn version_of(program: &str) -> Option<String> {
+    let output = Command::new("timeout").args(["20", program, "--version"]).stdin(Stdio::null()).output().ok()?;
+    String::from_utf8_lossy(&output.stdout).split_whitespace().nth(2).filter(|word| word.starts_with('v')).map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FORMAT_1: &str = concat!(
+        r#"{"version":1,"k3s_version":"v1.34.1+k3s1","flags":["--secrets-encryption","--node-label=a=$(b c)"],"#,
+        r#""variables":{"K3S_KUBECONFIG_MODE":"644","K3S_X;reboot":"1","LD_PRELOAD":"/x"},"server_dir":"/ssd/server","is_single":true,"#,
+        r#""tuning":{"tls":true,"low_wear":false,"variables":{"ETCD_MAX_REQUEST_BYTES":"2101248"}}}"#
+    );
+
+    fn parse(text: &str) -> Option<K3sRecord> {
+        K3sRecord::find(&[Attachment::new(Path::new(PATH), 0o600, text.into()).unwrap()])
+    }
+
+    #[test]
+    fn format_1_is_read_and_written() {
+        assert_eq!(parse(FORMAT_1).unwrap().to_file().unwrap().contents(), FORMAT_1.as_bytes());
+        assert_eq!(parse(&FORMAT_1.replace(":1,", ":2,")), None);
+        let extended = FORMAT_1.replace("}}}", r#"}},"host_name":"pi1","left_out":["GOGC"]}"#);
+        assert_eq!(parse(&extended).unwrap().to_file().unwrap().contents(), extended.as_bytes());
+    }
+
+    #[test]
+    fn installer_line_keeps_the_records_text_from_the_shell() {
+        let expected = "curl -sfL https://get.k3s.io | INSTALL_K3S_VERSION='v1.34.1+k3s1' K3S_KUBECONFIG_MODE=644 \
+                        sh -s - server --secrets-encryption '--node-label=a=$(b c)'";
+        assert_eq!(parse(FORMAT_1).unwrap().installer_line(), expected);
+    }
+}

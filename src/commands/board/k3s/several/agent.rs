@@ -1,0 +1,163 @@
+//! `k3s step`: takes this board's steps, for a coordinator or for an owner without ssh.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use bramble_core::error::Fault;
+use serde::Serialize;
+
+use super::protocol::{AgentRequest, GREETING, RESPONSE, Step};
+use super::{enter, inspect, invitation, leave};
+use crate::board::cluster::pki::roster::Roster;
+use crate::board::k3s::model::{Direction, Handover, Stage};
+use crate::board::machine::access;
+use crate::board::machine::paths::CLAIM;
+use crate::board::operation::{self, Invocation, Kind, Operation};
+use crate::board::remote::ssh::folder_files;
+use crate::terminal::{Consent, Plan, Result, failure, misuse};
+
+/// Runs the step `name`, or with `serve` those that a coordinator sends.
+pub fn run(name: &str, argument: Option<&str>, timeout: Duration, invocation: &Invocation) -> Result<()> {
+    access::check_is_root("k3s step changes the service")?;
+    if name == "serve" {
+        return serve();
+    }
+    let _lock = lock()?;
+    operation::run(Kind::Servers, None, invocation, |operation| take_by_hand(name, argument, timeout, operation))
+}
+
+fn take_by_hand(name: &str, argument: Option<&str>, timeout: Duration, operation: &Operation) -> Result<()> {
+    let record = inspect::record()?;
+    let remedy = "See \"Without ssh\" in /usr/share/doc/bramble/docs/k3s-servers.md";
+    let unknown = || misuse("unknown step, or wrong argument").remedy(remedy);
+    let step = match (name, argument) {
+        ("prepare", Some(dir)) => {
+            check_can_prepare(Path::new(dir))?;
+            Step::Prepare(folder_files(Path::new(dir)).map_err(failure)?)
+        }
+        ("install", None) => Step::Install(record.converted.is_some(), record.converted),
+        ("drain", None) => Step::Drain(None),
+        ("join", Some(server)) => Step::Join(server.to_owned()),
+        // Only a coordinator can tell that no server has written.
+        ("revert", None) if record.has_served && record.stage != Stage::Reverting => {
+            return Err(leave::outdated_etcd());
+        }
+        (_, None) => serde_json::from_value(name.into()).map_err(|_| unknown())?,
+        (_, Some(_)) => return Err(unknown()),
+    };
+    claim()?;
+    let record = take(&step, timeout, operation)?;
+    if let (Some(end), Stage::Held | Stage::Drained) = (record.log_end, record.stage) {
+        println_lossy!("The log ends at term {}, index {}.", end.term, end.index);
+    }
+    println_lossy!("Done. This board's stage: {}.", stage_name(record.stage));
+    Ok(())
+}
+
+/// The checks of a coordinator, as far as one board can make them.
+fn check_can_prepare(dir: &Path) -> Result<()> {
+    let (roster, this) = Roster::read(dir)?;
+    let report =
+        inspect::report(&roster.boards, &this.ok_or_else(|| failure("name this board's folder inside that directory"))?)?;
+    let lacks_boards = report.membership.is_some_and(|view| view.members.len() != roster.boards.len());
+    if let Some(obstacle) = report.obstacle.or(lacks_boards.then(|| failure("the folder's boards are not etcd's members"))) {
+        return Err(obstacle);
+    }
+    Plan { lines: report.details, risks: report.risks, ..Plan::default() }.print();
+    Ok(())
+}
+
+fn serve() -> Result<()> {
+    println_lossy!("\n{GREETING}");
+    let mut has_claimed = false;
+    for line in io::stdin().lines().map_while(Result::ok) {
+        let request = serde_json::from_str(&line).map_err(|_| failure("`k3s step serve` is for `k3s switch --ssh`"))?;
+        let _lock = lock()?;
+        // The coordinator has asked the owner.
+        let consent = Consent { dry_run: matches!(request, AgentRequest::Inspect { .. }), yes: true };
+        let invocation = &Invocation { consent, endpoints: Vec::new() };
+        match request {
+            AgentRequest::Inspect { boards, this } => {
+                respond(operation::run(Kind::Servers, None, invocation, |_| inspect::named(&boards, this)))
+            }
+            AgentRequest::Invite => respond(invitation::issue()),
+            AgentRequest::Accept(invitation) => {
+                respond(operation::run(Kind::Servers, None, invocation, |operation| invitation::accept(&invitation, operation)))
+            }
+            AgentRequest::Claim if !has_claimed => {
+                has_claimed = true;
+                respond(claim().and_then(|()| inspect::verified_record()));
+            }
+            AgentRequest::Claim => respond(check_claim().and_then(|()| inspect::verified_record())),
+            AgentRequest::Take { step, wait_secs } => {
+                let take = |operation: &Operation| take(&step, Duration::from_secs(wait_secs), operation);
+                respond(check_claim().and_then(|()| operation::run(Kind::Servers, None, invocation, take)));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn respond(result: Result<impl Serialize>) {
+    println_lossy!("\n{RESPONSE}{}", bramble_core::json::to_string(&result));
+}
+
+/// Waits for the step of a coordinator that may have vanished.
+fn lock() -> Result<File> {
+    let failed = |error| Fault::io("lock", Path::new(CLAIM), &error);
+    let file = File::options().create(true).append(true).mode(0o600).open(CLAIM).map_err(failed)?;
+    if file.try_lock().is_err() {
+        println_lossy!("Waiting for the step of another command.");
+        file.lock().map_err(failed)?;
+    }
+    Ok(file)
+}
+
+fn claim() -> Result<()> {
+    Ok(fs::write(CLAIM, std::process::id().to_string()).map_err(|error| Fault::io("write", Path::new(CLAIM), &error))?)
+}
+
+fn check_claim() -> Result<()> {
+    let is_own = fs::read_to_string(CLAIM).is_ok_and(|pid| pid == std::process::id().to_string());
+    if is_own { Ok(()) } else { Err(failure("another command has taken over")) }
+}
+
+fn take(step: &Step, timeout: Duration, operation: &Operation) -> Result<Handover> {
+    let record = &mut inspect::verified_record()?;
+    if !step.stages().contains(&record.stage) {
+        let needed = Vec::from_iter(step.stages().iter().copied().map(stage_name)).join(" or ");
+        return Err(failure(format!("this board's stage is {}, and the step needs {needed}", stage_name(record.stage))));
+    }
+    operation.agree(&Plan::default())?;
+    match step {
+        Step::Pause | Step::Revert => record.command = Direction::Leave,
+        Step::Resume | Step::Start => record.command = Direction::Switch,
+        _ => {}
+    }
+    let outcome = match step {
+        Step::Prepare(files) => enter::prepare(record, files),
+        Step::Hold => enter::hold(record),
+        Step::Convert => enter::convert(record),
+        Step::Retire => enter::retire(record),
+        Step::Install(founds, converted) => enter::install(record, *founds, *converted, operation),
+        Step::Start => enter::start(record, timeout),
+        Step::Finish => enter::finish(),
+        Step::Pause => leave::pause(record),
+        Step::Drain(converted) => leave::drain(record, *converted),
+        Step::Resume => leave::resume(record),
+        Step::Restore => leave::restore(record, timeout),
+        Step::Revert => leave::revert(record),
+        Step::Release => leave::release(record, timeout),
+        Step::Join(server) => leave::join(record, server, timeout),
+        Step::Abandon => leave::abandon(record),
+        Step::Clean => leave::clean(),
+    };
+    outcome.and_then(|()| inspect::record())
+}
+
+fn stage_name(stage: Stage) -> String {
+    format!("{stage:?}").to_lowercase()
+}

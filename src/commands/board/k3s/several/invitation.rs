@@ -1,0 +1,170 @@
+//! Passes the description of one board of a cluster to another.
+
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bramble_core::backup::{Attachments, Destination, Identities};
+use bramble_core::error::Fault;
+use serde::{Deserialize, Serialize};
+
+use crate::board::backup::{Resumption, installed_destination};
+use crate::board::cluster::pki::roster::Board;
+use crate::board::description::{Description, Earlier, Files, Incoming, KUBEADM_PKI, ServiceRecord, capture, is_restart_due};
+use crate::board::k3s::model::facts::ask_for_bootstrap;
+use crate::board::k3s::model::files::NODE_PASSWORD;
+use crate::board::k3s::model::node::{self, NodeRole};
+use crate::board::k3s::model::{Datastore, Fit, Installation, K3sFacts, K3sRecord, Role, Tokens, carried_files, report};
+use crate::board::machine::folder;
+use crate::board::machine::service::{Restart, Service};
+use crate::board::operation::Operation;
+use crate::terminal::{Plan, Result, failure, print_lines};
+
+const CA_VARIABLE: &str = "AWS_CA_BUNDLE";
+
+/// It holds secrets, and is neither printed nor stored.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Invitation {
+    /// The encoded files, in base64.
+    description: String,
+    /// Whether they describe a k3s server.
+    pub has_k3s: bool,
+    pub destination: Option<SharedDestination>,
+}
+
+/// A destination of backups with its keys, which no description has.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SharedDestination {
+    /// As [`Destination::variables`] returns them. The first one has the path or the URL.
+    variables: Vec<(String, String)>,
+    /// The certificate of a bucket's CA.
+    ca: Option<String>,
+    recipients: String,
+}
+
+/// Describes this board.
+pub fn issue() -> Result<Invitation> {
+    let service = Service::inspect()?;
+    let files = capture(&carried_files(&service), None)?;
+    // kubeadm passes its keys on by itself.
+    let files = Attachments::new(files.iter().filter(|file| !file.path().starts_with(KUBEADM_PKI)).cloned())?;
+    let target = ServiceRecord::find(&files).backups;
+    let destination = target.destination.and(installed_destination(&service));
+    Ok(Invitation {
+        description: BASE64_STANDARD.encode(files.encode()),
+        has_k3s: K3sRecord::find(&files).is_some(),
+        destination: destination.map(|own| SharedDestination::of(&own, target.recipients)).transpose()?,
+    })
+}
+
+impl SharedDestination {
+    fn of(destination: &Destination, recipients: String) -> Result<SharedDestination> {
+        let (ca, others): (Vec<_>, Vec<_>) = destination.variables()?.into_iter().partition(|(name, _)| *name == CA_VARIABLE);
+        Ok(SharedDestination {
+            variables: others.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+            ca: ca.first().map(|(_, path)| folder::read(Path::new(path))).transpose()?,
+            recipients,
+        })
+    }
+
+    /// The destination, whose CA is written into `dir`.
+    fn open(&self, dir: &Path) -> Result<Destination> {
+        let mut variables = self.variables.clone();
+        if let Some(text) = &self.ca {
+            folder::write(&dir.join("ca.crt"), text)?;
+            variables.push((CA_VARIABLE.into(), dir.join("ca.crt").display().to_string()));
+        }
+        Ok(Destination::parse(variables.first().map_or("", |(_, place)| place), &variables)?)
+    }
+}
+
+/// Gives this member the settings that it lacks. If it can now become a k3s server, returns the installer's line.
+pub fn accept(invitation: &Invitation, operation: &Operation) -> Result<Option<String>> {
+    let service = &Service::inspect()?;
+    let (_, board) = service.boards.as_ref().ok_or_else(|| failure("this board has not joined the cluster"))?;
+    let scratch = tempfile::tempdir_in("/run").map_err(|error| Fault::io("create a directory in", Path::new("/run"), &error))?;
+    let shared = invitation.destination.as_ref();
+    let names = board.replaces.iter().chain([&board.name]).cloned().collect();
+    let destination = shared.map(|shared| shared.open(scratch.path())).transpose()?;
+    let resumption = Resumption::like_peer(service, names, destination, shared.map_or("", |shared| &shared.recipients))?;
+    let description = adapt(invitation, board, resumption.destination().cloned().or(installed_destination(service)))?;
+    let installer_line = apply(&description, service, board, operation)?;
+    resumption.apply(&Service::inspect()?);
+    let changed = Service::inspect()?;
+    if is_restart_due(&changed)?
+        && let Err(error) = changed.restart(Restart::IfSpare)
+    {
+        println_escaped!("Warning: the service's new settings are not in force yet: {error}.");
+    }
+    Ok(installer_line)
+}
+
+/// Writes the files and the settings. Returns the same as [`accept`].
+fn apply(description: &Description, service: &Service, board: &Board, operation: &Operation) -> Result<Option<String>> {
+    let bootstrap = ask_for_bootstrap(service).map_err(failure)?;
+    let k3s = Installation::read()?;
+    let facts = K3sFacts::ask(&k3s, service);
+    let token = Tokens::of_carried(&description.files).fit(bootstrap.as_ref().map(|data| &*data.key), true);
+    let describes_server = token == Fit::Recoverable && description.k3s.is_some();
+    let former_role = node::role(service, &board.name);
+    let becomes_server = describes_server && former_role != Some(NodeRole::Agent) && is_vacant(&k3s, service, description);
+    let was_installed_first = facts.is_installed() && !facts.runs_on_store() && !facts.has_record;
+    let files =
+        Files::for_member(becomes_server.then_some(&k3s), service, Incoming { description, bootstrap: bootstrap.as_ref() })?;
+    let mut plan = Plan::default();
+    files.describe(&mut plan);
+    operation.agree(&plan)?;
+    files.put_back()?;
+    if describes_server && (was_installed_first || !Path::new(NODE_PASSWORD).exists()) {
+        node::forget_password(service, &board.name);
+    }
+    if describes_server && was_installed_first {
+        // `k3s switch --continue` takes the files from there.
+        files.update_carried(service)?;
+        report::print_problem();
+    }
+    let (true, Some(mut record)) = (becomes_server, description.k3s.clone()) else { return Ok(None) };
+    point_at_cluster(former_role.is_some() || description.is_same_node || !board.replaces.is_empty())?;
+    if former_role.is_some() {
+        record.host_name.get_or_insert_with(|| board.name.clone());
+    }
+    print_lines("", record.host_name_step(&description.files));
+    Ok(Some(record.installer_line()))
+}
+
+/// The invitation's description, with the own settings of `board` if `destination` has backups of its last card.
+fn adapt(invitation: &Invitation, board: &Board, destination: Option<Destination>) -> Result<Description> {
+    let encoded = BASE64_STANDARD.decode(&invitation.description).map_err(|_| failure("the invitation is damaged"))?;
+    let peer = Description::of(&Attachments::decode(&encoded)?);
+    let identities = &Identities::default();
+    let own = destination.and_then(|destination| Earlier { destination: &destination, identities }.find(&board.name, &peer));
+    peer.for_other_board(own)?.for_this_card()
+}
+
+/// Whether the board has neither Kubernetes nor the files of another cluster. It warns of the latter.
+fn is_vacant(k3s: &Installation, service: &Service, description: &Description) -> bool {
+    if k3s.role != Role::Absent {
+        return false;
+    }
+    let Tokens { configured, file, carried, .. } = k3s.tokens(&description.files);
+    let is_foreign = configured.or(file).zip(carried).is_some_and(|(own, other)| !own.is_of_same_cluster(&other));
+    if is_foreign || !matches!(k3s.datastore(service), Datastore::None | Datastore::Missing | Datastore::Bramble) {
+        println_escaped!(
+            "Warning: k3s's settings or {} have another cluster's token or data. To get this one's, remove those, and run this again.",
+            k3s.settings.server_dir().display()
+        );
+        return false;
+    }
+    true
+}
+
+/// Lets the k3s that is installed next find the store.
+fn point_at_cluster(was_server: bool) -> Result<()> {
+    let drop_in = Installation::read()?.drop_in;
+    // Only `k3s.service` gets the variables, and some playbooks start k3s in another unit. An agent would exit on the file.
+    let needs_file = was_server || drop_in.has_server_settings();
+    if needs_file && !drop_in.has_server_settings() {
+        println_escaped!("Moving k3s's datastore settings to {}.", drop_in.path.display());
+    }
+    drop_in.write(&if needs_file { drop_in.with_folder()? } else { drop_in.with_folder_variables()? })
+}

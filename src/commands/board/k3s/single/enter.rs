@@ -1,0 +1,293 @@
+//! The steps of `k3s switch`.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use bramble_core::backup::{Destination, Identities, Progress, new_cluster};
+use bramble_core::config::Config;
+use bramble_core::data_dir::DataDir;
+use bramble_core::ext::ConfigExt as _;
+use bramble_core::migrate::{self, EtcdMember, History, Options, Outcome};
+
+use super::facts::Node;
+use super::inherit::Wishes;
+use super::plan::{self, Choice, Own, Switch};
+use super::proposal::{self, Proposal};
+use super::{SwitchArgs, etcd_duties, release, rollback, sqlite};
+use crate::board::backup::{back_up_now, installed_destination, move_backups_aside};
+use crate::board::description::keep_aside;
+use crate::board::disk::relocate_without_store;
+use crate::board::k3s::model::installation::EXTRACTED_DIRS;
+use crate::board::k3s::model::journal::Source;
+use crate::board::k3s::model::{
+    Datastore, Direction, Installation, Journal, K3sRecord, Snapshots, StoreKind, carried_files, datastore, elections, facts,
+    report,
+};
+use crate::board::machine::folder;
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::board::machine::service::{Service, k3s};
+use crate::board::machine::store::{self, Aside, Store, Summary};
+use crate::board::operation::Operation;
+use crate::terminal::progress::with_steps;
+use crate::terminal::{Plan, Result, choose, failure};
+
+/// Runs the command.
+pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Result<()> {
+    let asks = operation.consent.can_ask();
+    let step = match plan::switch(&node.facts, request.choice, asks)? {
+        Switch::Ask => plan::switch(&node.facts, Some(ask(node)?), asks)?,
+        step => step,
+    };
+    let proposal = Proposal::make(node, step, request.wishes, asks)?;
+    let is_wanted = asks || request.wishes != Wishes::default();
+    if has_work(node, &proposal, is_wanted)? {
+        if !operation.agree(&proposal.describe(node))? {
+            return Ok(());
+        }
+        carry_out(node, &proposal, request.timeout)?;
+    } else {
+        println_lossy!("k3s is already set to use Bramble.");
+        if let (false, Some(record)) = (node.facts.is_installed(), K3sRecord::find(&carried_files(&node.service))) {
+            print_installer_line(&record);
+        }
+        if is_wanted && node.facts.runs_on_store() && needs_tombstone(node) && operation.agree(&Plan::default())? {
+            sqlite::retire(&node.k3s.sqlite_path())?;
+        }
+        let retry = Plan::new("Plan: send the backups to the place that had k3s's snapshots.");
+        if node.facts.has_lost_snapshot_place
+            && Snapshots::of(&node.k3s.settings).destination.is_some()
+            && operation.agree(&retry)?
+        {
+            etcd_duties::take_over_snapshots(&node.k3s.settings)?;
+            if Service::inspect()?.has_default_backups() {
+                return Err(failure("the backups stay on this card").remedy("Remove the cause above, and run this again"));
+            }
+        }
+        if request.choice == Some(Choice::Fresh) && node.facts.is_installed() {
+            println_lossy!("To start afresh, uninstall k3s first.");
+        }
+    }
+    if let Some(offer) = proposal::remaining_offer(node, request.wishes) {
+        println_lossy!("{offer}");
+    }
+    Ok(())
+}
+
+fn ask(node: &Node) -> Result<Choice> {
+    let Summary { keys, revision, .. } = node.store.clone().unwrap_or_default();
+    println_escaped!(
+        "Bramble's store holds a cluster that k3s does not use: {keys} keys at revision {revision}. No data is deleted."
+    );
+    println_lossy!("a) Continue that cluster (--continue)");
+    match &node.facts.datastore {
+        own if own.is_own() => println_lossy!("b) Move it aside, and keep the cluster that k3s has in {} (--fresh)", own.name()),
+        _ => println_lossy!("b) Move it aside, and start with an empty cluster (--fresh)"),
+    }
+    Ok([Choice::Continue, Choice::Fresh][choose(2)?])
+}
+
+/// A script's plain rerun restarts a working k3s only to turn its elections on. `is_wanted` says that the owner is there, or has
+/// named a setting.
+fn has_work(node: &Node, proposal: &Proposal, is_wanted: bool) -> Result<bool> {
+    let facts = &node.facts;
+    let is_unsafe = facts.stops_elections && !facts.is_sole_server();
+    let is_broken = node.journal.is_some() || !facts.is_serving || !node.service.tuning.has_its_keys();
+    let is_outdated = proposal.changes_service(node) || node.texts_for_bramble()? != node.k3s.drop_in.texts;
+    Ok(proposal.step != Switch::Adjust || is_unsafe || is_broken || is_wanted && is_outdated)
+}
+
+fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<()> {
+    let mut journal = node.journal.clone().unwrap_or(Journal::new(Direction::Switch, node.facts.is_serving));
+    journal.command = Direction::Switch;
+    if !matches!(proposal.step, Switch::Adjust | Switch::Convert(_)) {
+        // The datastore that an interrupted run has converted is no way back any more.
+        journal.source = None;
+        journal.copy = None;
+    }
+    let has_worked = proposal.step == Switch::Adjust && node.facts.is_running() && node.journal.is_none();
+    let previous = node.service.tuning.clone();
+    // A k3s that starts replaces this record.
+    let has_cluster = matches!(proposal.step, Switch::Select | Switch::Continue(_)) && node.facts.store.bootstrap_key.is_some();
+    let record =
+        if has_cluster { proposal.files.record().or_else(|| K3sRecord::find(&carried_files(&node.service))) } else { None };
+    journal.save()?;
+    let started = match prepare(node, proposal, &mut journal).and_then(|()| commit(node, proposal, &journal)) {
+        Err(error) if !has_worked => return Err(release::recover(node, journal, error)),
+        changed => changed.and_then(|()| start(node, record.as_ref(), timeout)),
+    };
+    let Err(error) = started else { return finish(node, journal) };
+    let outcome = if has_worked {
+        rollback::restore_settings(node, journal, &previous)
+    } else {
+        rollback::roll_back(node, journal, timeout)
+    };
+    Err(error.outcome(outcome.unwrap_or_else(|second| format!("The rollback has failed: {second}"))))
+}
+
+/// Stops k3s, and gives the service its settings and its store.
+fn prepare(node: &mut Node, proposal: &Proposal, journal: &mut Journal) -> Result<()> {
+    release::stop_k3s(node)?;
+    node.check_k3s_is_unchanged()?;
+    if !proposal.changes_service(node) {
+        return Ok(());
+    }
+    node.service.stop()?;
+    if matches!(proposal.step, Switch::Convert(_) | Switch::Fresh(_)) {
+        clear_store(node, &proposal.step, journal)?;
+    }
+    if let Some(place) = &proposal.place {
+        relocate_without_store(place, &node.service)?;
+    }
+    proposal.tuning.clone().without_busy_listener().write()?;
+    node.service.reread()?;
+    proposal.step.source().map_or(Ok(()), |own| fill_store(node, own, proposal.history, journal))
+}
+
+/// Moves the stopped service's store aside.
+fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<()> {
+    let config = &node.service.config;
+    node.service.link_data_dir()?;
+    // Clients could write until the stop.
+    let kind = StoreKind::of(&node.service, &Store::inspect(config)?, Some(journal));
+    if matches!(step, Switch::Fresh(_)) {
+        move_backups_aside(&node.service);
+    } else {
+        plan::check_replaceable(kind)?;
+    }
+    if *step == Switch::Fresh(None) {
+        for name in EXTRACTED_DIRS.iter().chain(&["token"]) {
+            keep_aside(&node.k3s.settings.server_dir().join(name))?;
+        }
+    }
+    node.service.move_store_aside(if kind == StoreKind::Empty { Aside::Unused } else { Aside::Old })?;
+    // The old store has taken its token along.
+    folder::remove(&config.dirs().carried_files())?;
+    if *step == Switch::Fresh(None) {
+        // An empty staging directory only waits for the restore that the owner has declined.
+        _ = fs::remove_dir(config.dirs().staging());
+    }
+    Ok(())
+}
+
+/// Gives the stopped service a verified conversion of `own`, and records that in `journal`.
+fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -> Result<()> {
+    let config = node.service.restore_config();
+    let (from, cluster_id, etcd_member) = match own {
+        Own::Sqlite(path) => (path, new_cluster(&config)?.0.cluster_id, None),
+        Own::Etcd(dir) => {
+            let member = DataDir::at(dir).member;
+            let etcd = EtcdMember::open(&member, None, &config)?;
+            plan::check_single_etcd(&etcd.members())?;
+            (dir, etcd.cluster_id(), Some(store::first_unused(&member, "old")))
+        }
+    };
+    journal.copy = Some(cluster_id);
+    journal.save()?;
+    let (revision, keys) = with_steps(|progress| convert(from, history, &config, progress))?;
+    println_escaped!("Converted {keys} keys at revision {revision}, and compared them with the original.");
+    journal.source = Some(Source { revision, etcd_member });
+    journal.save()
+}
+
+/// Converts the datastore or snapshot `from` into the store of `config`, and compares both. Returns the revision and the key count.
+pub fn convert(from: &Path, history: History, config: &Config, progress: Progress<'_>) -> Result<(i64, usize)> {
+    let options = Options { from: from.to_owned(), ..Options::default() };
+    match migrate::migrate_with(&options, &Identities::default(), history, config, progress)?.outcome {
+        Outcome::Migrated { revision, keys, .. } => Ok((revision, keys)),
+        _ => Err(failure("another command has filled the store meanwhile")),
+    }
+}
+
+/// Makes the stopped k3s select Bramble.
+fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<()> {
+    node.check_k3s_is_unchanged()?;
+    // Once k3s has selected Bramble, a reboot must start it. Until then, an embedded etcd needs its ports.
+    if !matches!(node.facts.datastore, Datastore::Etcd(_)) {
+        node.service.enable()?;
+    }
+    node.k3s.drop_in.write(&node.texts_for_bramble()?)?;
+    println_escaped!("Pointed k3s at Bramble, in {}.", node.k3s.drop_in.path.display());
+    if let Datastore::Etcd(dir) = &node.facts.datastore {
+        let member = DataDir::at(dir).member;
+        let recorded = journal.source.as_ref().and_then(|source| source.etcd_member.clone());
+        let kept = recorded.unwrap_or_else(|| store::first_unused(&member, "old"));
+        rollback::rename(&member, &kept)?;
+        println_escaped!("Moved etcd's data to {}.", kept.display());
+    }
+    // Until here, k3s's own datastore has needed its token and CAs.
+    proposal.files.put_back()
+}
+
+/// Starts both services, and waits until k3s writes. `record` describes the k3s that the store's cluster had.
+fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<()> {
+    let service = &node.service;
+    service.enable()?;
+    let revision = service.start_for_revision()?;
+    match (node.facts.is_installed(), record) {
+        (false, None) => println_escaped!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
+        (false, Some(record)) => print_installer_line(record),
+        (true, _) => report::print_installer_step(record, service),
+    }
+    if service.boards.is_none() && service.config.initial_cluster.len() > 1 {
+        println_escaped!(
+            "Warning: k3s gets only this member's endpoint. List all members in datastore-endpoint, so that it can fail over."
+        );
+    }
+    if !node.facts.is_installed() {
+        return Ok(());
+    }
+    k3s::start()?;
+    println_lossy!("Waiting for k3s to become ready and to write, for at most {timeout:?}.");
+    match k3s::wait_until(timeout, &|| !facts::written_after(service, "/", revision).is_empty()) {
+        true => Ok(()),
+        false => {
+            Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).remedy("see `sudo journalctl -u k3s`"))
+        }
+    }
+}
+
+fn print_installer_line(record: &K3sRecord) {
+    println_escaped!("k3s will use Bramble. Next, install it as it was: {}", record.installer_line());
+}
+
+/// Before an installation, a playbook may still want to create k3s's directory itself.
+fn needs_tombstone(node: &Node) -> bool {
+    let database = node.k3s.sqlite_path();
+    (node.facts.is_installed() || database.exists()) && !datastore::is_tombstone(&database)
+}
+
+/// Takes k3s's old database out of use, and takes a backup.
+fn finish(node: &Node, journal: Journal) -> Result<()> {
+    if needs_tombstone(node) {
+        sqlite::retire(&node.k3s.sqlite_path())?;
+    }
+    if !node.facts.is_installed() {
+        return journal.remove();
+    }
+    println_lossy!("k3s runs on Bramble.");
+    if node.facts.is_sole_server() {
+        for name in elections::remaining(&Installation::read()?.settings) {
+            println_escaped!("Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there.");
+        }
+    }
+    if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some()) || node.facts.has_lost_snapshot_place {
+        etcd_duties::assume(&node.k3s.settings)?;
+    }
+    let backed_up = back_up();
+    journal.remove().and(backed_up)
+}
+
+/// Takes the first backup, and says so if it is on the card.
+pub fn back_up() -> Result<()> {
+    let service = Service::inspect()?;
+    let destination = installed_destination(&service);
+    let backed_up = destination.iter().try_for_each(|_| back_up_now(&service));
+    backed_up.map_err(|error| error.remedy("Remove the cause, and run `sudo bramble backup`"))?;
+    if destination
+        .is_none_or(|destination| matches!(destination, Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR)))
+    {
+        println_escaped!("Next, send the backups to another disk or to a bucket: sudo bramble backup DIR|URL");
+    }
+    Ok(())
+}

@@ -1,0 +1,71 @@
+//! Takes over the work that k3s does only for its own etcd: the Nodes' finalizers, and the snapshots.
+
+use std::process::{Command, Stdio};
+
+use bramble_core::backup::Destination;
+
+use crate::board::backup::{Resumption, installed_destination};
+use crate::board::k3s::model::snapshots::RETENTION;
+use crate::board::k3s::model::{Settings, Snapshots};
+use crate::board::machine::service::{Restart, Service};
+use crate::terminal::Result;
+
+/// Nothing handles it without the embedded etcd, so `kubectl delete node` would hang.
+const FINALIZER: &str = "wrangler.cattle.io/managed-etcd-controller";
+
+/// Runs once k3s is up on Bramble. It only warns of what it cannot take over.
+pub fn assume(settings: &Settings) -> Result<()> {
+    if let Err(why) = remove_finalizers(settings) {
+        println_escaped!(
+            "Warning: cannot remove etcd's finalizers: {why}. See \"After an embedded etcd\" in the manual's k3s.md."
+        );
+    }
+    take_over_snapshots(settings)
+}
+
+/// Sends the backups to the place of k3s's snapshots, unless the owner has chosen one. After a failure, the status warns.
+pub fn take_over_snapshots(settings: &Settings) -> Result<()> {
+    let Snapshots { destination, bucket_retention, .. } = Snapshots::of(settings);
+    let place = destination.as_ref().map(ToString::to_string);
+    let mut service = Service::inspect()?;
+    if service.has_default_backups()
+        && let Some(destination) = destination
+    {
+        Resumption::after_snapshots(&service, destination).apply(&service);
+        service.reread()?;
+    }
+    let is_taken_over =
+        matches!(installed_destination(&service), Some(own @ Destination::Bucket(_)) if Some(own.to_string()) == place);
+    if is_taken_over && let Some(count) = bucket_retention.filter(|count| service.variable(RETENTION) != Some(count)) {
+        service.tuning.variables.insert(RETENTION.into(), count);
+        service.tuning.write()?;
+        service.restart(Restart::IfSpare)?;
+    }
+    Ok(())
+}
+
+fn remove_finalizers(settings: &Settings) -> Result<(), String> {
+    let kubectl = |args: &[&str]| {
+        let mut command = Command::new("timeout");
+        // The owner's variable may name another cluster.
+        command.args(["60", settings.program()?, "kubectl"]).args(args).env_remove("KUBECONFIG");
+        command.envs(settings.get("write-kubeconfig").map(|file| ("KUBECONFIG", &file.value)));
+        let output = command.stdin(Stdio::null()).output().map_err(|error| format!("cannot run k3s: {error}"))?;
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false => {
+                Err(format!("kubectl has failed: {}", String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default()))
+            }
+        }
+    };
+    let nodes =
+        kubectl(&["get", "nodes", "-o", r#"jsonpath={range .items[*]}{.metadata.name} {.metadata.finalizers}{"\n"}{end}"#])?;
+    let patch = format!(r#"{{"metadata":{{"$deleteFromPrimitiveList/finalizers":["{FINALIZER}"]}}}}"#);
+    for (node, _) in
+        nodes.lines().filter_map(|line| line.split_once(' ')).filter(|(_, finalizers)| finalizers.contains(FINALIZER))
+    {
+        kubectl(&["patch", &format!("node/{node}"), "-p", &patch])?;
+        println_escaped!("Removed etcd's finalizer from the Node {node}.");
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! The files of one board: their names, and atomic writes.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use bramble_core::config::CLUSTER_RECORD_FILES;
+use bramble_core::error::Fault;
+use bramble_core::host::unix_time;
+use bramble_core::pending_file::{PendingFile, parent, sync_dir};
+use serde::Serialize;
+use tempfile::NamedTempFile;
+
+use crate::terminal::{Result, failure};
+
+pub const CA_CERT: &str = "ca.crt";
+pub const CA_KEY: &str = "ca.key";
+pub const MEMBER_CERT: &str = "member.crt";
+pub const MEMBER_KEY: &str = "member.key";
+pub const CLIENT_CERT: &str = "client.crt";
+pub const CLIENT_KEY: &str = "client.key";
+pub const ROSTER: &str = CLUSTER_RECORD_FILES[0];
+/// The revoked keys, in the CA's directory and in each board's folder. Members use it as their revocation list.
+pub const REVOKED: &str = CLUSTER_RECORD_FILES[2];
+/// Every key that the CA has certified. It outlives a folder that is deleted or overwritten.
+pub const ISSUED: &str = CLUSTER_RECORD_FILES[1];
+/// A hash of each state that the CA's directory has had, in the format of a key list.
+pub const HISTORY: &str = CLUSTER_RECORD_FILES[3];
+/// In the first board's folder: when `init` created the CA, in milliseconds since 1970.
+pub const CREATED: &str = "created";
+
+/// The installed copy of a board's folder. The service's dynamic user can read all of it but the keys.
+pub const INSTALLED: &str = bramble_core::config::CLUSTER_DIR;
+
+/// Largest file that is read, in bytes.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+/// The first line of a generated file.
+pub const NOTICE: &str = "# Written by `bramble cluster`, which overwrites changes.";
+
+/// Creates the first board's folder, and records that its cluster cannot exist yet. Call it only when creating the CA.
+pub fn write_creation_time(dir: &Path) -> Result<()> {
+    create_dir(dir, 0o700)?;
+    write(&dir.join(CREATED), &format!("{}\n", unix_time().as_millis()))
+}
+
+/// The text of a small file.
+pub fn read(path: &Path) -> Result<String> {
+    read_if_exists(path)?.ok_or_else(|| failure(format!("{} does not exist", path.display())))
+}
+
+/// The text of a small file, or `None` if it does not exist.
+pub fn read_if_exists(path: &Path) -> Result<Option<String>> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
+        Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Fault::io("read", path, &error).into()),
+    }
+}
+
+/// Replaces a file atomically and durably, unless it already holds `text`. A `.key` file gets mode 0600, and any other
+/// 0644, whatever the umask. Missing directories are created.
+pub fn write(path: &Path, text: &str) -> Result<()> {
+    let is_key = path.extension().is_some_and(|extension| extension == "key");
+    write_with_mode(path, text.as_bytes(), if is_key { 0o600 } else { 0o644 })
+}
+
+/// Like [`write()`], for a file that may hold secrets.
+pub fn write_private(path: &Path, text: &str) -> Result<()> {
+    write_with_mode(path, text.as_bytes(), 0o600)
+}
+
+/// Like [`write()`], with the `mode` for new contents.
+pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<()> {
+    if fs::read(path).is_ok_and(|present| present == contents) {
+        return Ok(());
+    }
+    let missing: Vec<&Path> = parent(path).ancestors().take_while(|dir| dir.is_absolute() && !dir.exists()).collect();
+    for dir in missing.into_iter().rev() {
+        // k3s keeps these directories private, but does not correct an existing one.
+        create_dir(dir, if dir.ends_with("server") || dir.ends_with("server/cred") { 0o700 } else { 0o755 })?;
+    }
+    let mut file = PendingFile::create(path)?;
+    let written = file.write_all(contents).and_then(|()| fs::set_permissions(file.path(), Permissions::from_mode(mode)));
+    written.map_err(|error| Fault::io("write", path, &error))?;
+    Ok(file.commit()?)
+}
+
+/// Replaces a report for the server atomically. Several processes may do so at once. `None`, or a failure, leaves no report.
+pub fn publish(path: &str, report: Option<&impl Serialize>) {
+    let write = |report| -> io::Result<()> {
+        let mut file = NamedTempFile::new_in(parent(Path::new(path)))?;
+        file.write_all(&serde_json::to_vec(report)?)?;
+        file.as_file().set_permissions(Permissions::from_mode(0o644))?;
+        Ok(file.persist(path).map(drop)?)
+    };
+    if report.is_none_or(|report| write(report).is_err()) {
+        // The file may not exist, or this user may not be root.
+        _ = fs::remove_file(path);
+    }
+}
+
+/// Removes a file durably, if it exists.
+pub fn remove(path: &Path) -> Result<()> {
+    if remove_unsynced(path)? { Ok(sync_dir(parent(path))?) } else { Ok(()) }
+}
+
+/// Removes a file without syncing its directory. Returns whether it existed.
+pub fn remove_unsynced(path: impl AsRef<Path>) -> Result<bool> {
+    let path = path.as_ref();
+    match fs::remove_file(path) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Fault::io("remove", path, &error).into()),
+    }
+}
+
+/// Removes a directory with its contents, if it exists.
+pub fn remove_tree(dir: &Path) -> Result<()> {
+    if dir.exists() { fs::remove_dir_all(dir).map_err(|error| Fault::io("remove", dir, &error).into()) } else { Ok(()) }
+}
+
+/// Creates a directory durably if it is missing, and gives it `mode`.
+pub fn create_dir(path: &Path, mode: u32) -> Result<()> {
+    let created = DirBuilder::new().recursive(true).mode(mode).create(path);
+    let created = created.and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)));
+    created.map_err(|error| Fault::io("create", path, &error))?;
+    Ok(sync_dir(parent(path))?)
+}
+
+/// Locks a directory against a second command, until the result is dropped.
+pub fn lock(dir: &Path) -> Result<File> {
+    let file = File::open(dir).map_err(|error| Fault::io("open", dir, &error))?;
+    match file.try_lock() {
+        Err(fs::TryLockError::WouldBlock) => {
+            Err(failure("another `bramble cluster`, `k3s`, `restore`, `disk` or `backup` command is running")
+                .remedy("wait for it"))
+        }
+        // Some network file systems cannot lock a directory.
+        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(file),
+    }
+}

@@ -1,0 +1,140 @@
+//! The entry of every command that changes this board.
+//!
+//! [`run`] checks the target, takes the lock, and reads all records of unfinished commands. The command then plans, asks through
+//! [`Operation::agree`], and acts. Last, [`run`] publishes the board's new state.
+//!
+//! ```text
+//! admission.rs  which command may follow an unfinished one, without I/O
+//! pending.rs    reads the records of unfinished commands
+//! outage.rs     the other causes of an outage that the server cannot report
+//! ```
+
+mod admission;
+pub mod outage;
+pub mod pending;
+
+use std::cell::Cell;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use bramble_core::backup::Destination;
+use bramble_core::config::lossless;
+use bramble_core::escape::{shell_argument, shell_word};
+
+use super::k3s::model::report;
+use super::machine::service::Unit;
+use super::machine::{access, folder};
+use super::remote::membership::is_local;
+use crate::client::{Address, Endpoint};
+use crate::terminal::{CommandError, Consent, DRY_RUN, Plan, Result, misuse};
+
+pub use admission::Kind;
+
+/// The directory whose lock excludes a second command.
+const UNIT_DIR: &str = "/etc/systemd/system";
+
+/// The flags that all these commands have.
+#[derive(Clone)]
+pub struct Invocation {
+    pub consent: Consent,
+    /// The endpoints that a flag or a variable names.
+    pub endpoints: Vec<String>,
+}
+
+/// A command that holds the board's lock.
+pub struct Operation {
+    pub consent: Consent,
+    /// Whether an earlier run of this command was interrupted.
+    pub is_resumed: bool,
+    /// The path and the text of the command's note.
+    note: Option<(PathBuf, String)>,
+    /// Whether a plan has been agreed to or, in a dry run, printed.
+    has_begun: Cell<bool>,
+}
+
+/// Runs `command`. After an interruption, the status names `line`. A command has none if it keeps a record of its own from its first
+/// change on, or leaves nothing to continue.
+pub fn run<T>(
+    kind: Kind,
+    line: Option<String>,
+    invocation: &Invocation,
+    command: impl FnOnce(&Operation) -> Result<T>,
+) -> Result<T> {
+    let enter = || {
+        check_target(&invocation.endpoints)?;
+        let lock = lock(kind)?;
+        pending::admit(kind).map(|()| lock)
+    };
+    let _lock = enter().map_err(CommandError::unchanged)?;
+    let path = pending::note_path(kind);
+    let operation = Operation {
+        consent: invocation.consent,
+        is_resumed: path.exists(),
+        note: line.map(|line| (path, line)),
+        has_begun: Cell::new(false),
+    };
+    let result = command(&operation);
+    let has_begun = operation.has_begun.get();
+    if operation.consent.dry_run && has_begun && result.is_ok() {
+        println_lossy!("{DRY_RUN}");
+    }
+    if operation.consent.dry_run || result.is_err() && !has_begun {
+        return result.map_err(CommandError::unchanged);
+    }
+    report::publish();
+    // After a failure, the error names the next step. A note that cannot be removed only keeps the status warning.
+    if let Some((path, _)) = &operation.note {
+        _ = fs::remove_file(path);
+    }
+    let closed = if result.is_ok() && has_begun { pending::close(kind.completes()) } else { Ok(()) };
+    pending::publish();
+    closed.and(result)
+}
+
+impl Operation {
+    /// Prints `plan`, and asks its question. Returns whether the command is to act, which a dry run is not.
+    ///
+    /// A command must change nothing before this has returned true, because every earlier error says so.
+    pub fn agree(&self, plan: &Plan) -> Result<bool> {
+        if self.consent.dry_run {
+            // A command may have several plans, so `run` prints the closing line.
+            plan.print();
+            self.has_begun.set(true);
+            return Ok(false);
+        }
+        let answer = self.consent.agree(plan);
+        answer.map_err(|error| if self.has_begun.get() { error.outcome("The steps above were taken") } else { error })?;
+        self.has_begun.set(true);
+        if let Some((path, line)) = &self.note {
+            // A full card must not keep the owner from moving the store or its backups off it.
+            _ = folder::write_private(path, line);
+        }
+        Ok(true)
+    }
+}
+
+/// A URL or a path from the command line, as a shell word for any working directory.
+pub fn location_word(text: &str) -> String {
+    let path = lossless::path(text);
+    if Destination::is_url(text) { shell_argument(text) } else { shell_word(&std::path::absolute(&path).unwrap_or(path)) }
+}
+
+/// Excludes a second command until the result is dropped. It needs root.
+pub fn lock(kind: Kind) -> Result<File> {
+    access::check_is_root(&format!("{} changes the service", kind.name()))?;
+    // Without systemd, that is the cause to report.
+    folder::lock(Path::new(UNIT_DIR)).map_err(|error| Unit::query().err().unwrap_or(error))
+}
+
+/// Fails if the operator has named only other machines, and so expects the command to act there.
+pub fn check_target(endpoints: &[String]) -> Result<()> {
+    let is_here = |text: &String| match Endpoint::parse(text).address {
+        Address::Unix(_) => true,
+        Address::Tcp(host) => is_local(&host) == Ok(true),
+    };
+    if endpoints.is_empty() || endpoints.iter().any(is_here) {
+        return Ok(());
+    }
+    Err(misuse("this command works on this board's own service, but --endpoints or ETCDCTL_ENDPOINTS names another machine")
+        .remedy("Run it there, or omit the endpoints. `bramble snapshot save FILE` backs up a remote member"))
+}

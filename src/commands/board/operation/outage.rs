@@ -1,0 +1,105 @@
+//! Finds the causes of an outage that neither systemd nor the server reports. It changes nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bramble_core::data_dir::DataDir;
+use bramble_core::escape::shell_word;
+use bramble_core::finding::Finding;
+use bramble_core::finding::Severity::{Critical, Note};
+use bramble_core::server::InstalledRoster;
+
+use super::pending::{self, Pending};
+use crate::board::k3s::model::state::SWITCH;
+use crate::board::k3s::model::{Assessment, Datastore, K3sFacts, StoreKind};
+use crate::board::machine::mounts::Mounts;
+use crate::board::machine::paths::DISK_VARIABLES;
+use crate::board::machine::service::{Unit, UnitState};
+
+/// Why the service is down or has no store to open, with the first step first. Only root can see all causes.
+pub fn causes(unit: &Unit) -> Vec<Finding> {
+    let dir = unit.variable("ETCD_DATA_DIR").ok().flatten().map(PathBuf::from);
+    // systemd links the directory into /var/lib/private, where only root could resolve it.
+    let dir = dir.map(|dir| fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir));
+    let unfinished = pending::read(dir.as_deref()).into_iter().filter(Pending::explains_outage);
+    let mut causes = Vec::from_iter(dir.as_deref().and_then(missing_mount));
+    causes.extend(unfinished.map(|pending| pending.finding(Critical)));
+    // A starting server may be restoring or converting its store by itself.
+    if causes.is_empty() && unit.state != UnitState::Starting {
+        causes.extend(dir.and_then(|dir| awaited_data(&DataDir::at(&dir))));
+    }
+    causes
+}
+
+/// Why a stopped service is not simply to be started: k3s has a datastore of its own. Only root can see that.
+pub fn unused_service() -> Option<Finding> {
+    let facts = Assessment::take().ok()?.facts.filter(K3sFacts::is_installed)?;
+    let advice = match facts.datastore {
+        Datastore::Etcd(_) => "Do not start it, because it would take etcd's ports",
+        Datastore::Sqlite(_) if facts.is_local && facts.store.kind == StoreKind::Empty => {
+            "Nothing is wrong, unless k3s should use Bramble"
+        }
+        _ => return None,
+    };
+    let command = if facts.store.kind == StoreKind::Shared { "bramble k3s leave --ssh" } else { SWITCH };
+    let message = format!("bramble.service is off, and k3s uses {}. {advice}.", facts.datastore.name());
+    Some(Finding::new("service-stopped", Note, message).run(command.to_owned()))
+}
+
+/// Why a starting member waits in vain for the others.
+pub fn changed_address() -> Option<Finding> {
+    let (message, command) = InstalledRoster::read()?.moved()?.advice();
+    Some(Finding::new("address-changed", Critical, message).run(command))
+}
+
+fn missing_mount(dir: &Path) -> Option<Finding> {
+    let unmounted = unmounted_above(dir, &Mounts::configured().ok()?, &Mounts::current().ok()?);
+    let (advice, command) = match unmounted {
+        Some(point) => ("plug it in, and mount it", format!("sudo mount {} && sudo systemctl start bramble", shell_word(&point))),
+        None if Path::new(DISK_VARIABLES).exists() && matches!(dir.try_exists(), Ok(false)) => {
+            ("plug it in, correct its line in /etc/fstab, and reboot", "lsblk --fs".to_owned())
+        }
+        None => return None,
+    };
+    let message = format!(
+        "bramble.service cannot start, because the disk with {} is not mounted: {advice}. If it is dead, see \"Data on another \
+         disk\" in the manual.",
+        dir.display()
+    );
+    Some(Finding::new("mount-missing", Critical, message).run(command))
+}
+
+/// The outermost mount point on the path to `dir` that `fstab` lists and `mounts` does not.
+fn unmounted_above(dir: &Path, fstab: &Mounts, mounts: &Mounts) -> Option<PathBuf> {
+    let is_mounted = |point: &PathBuf| {
+        let point = fs::canonicalize(point).unwrap_or_else(|_| point.clone());
+        // An automount point is listed even while its disk is absent.
+        mounts.0.iter().any(|mount| mount.point == point && mount.kind != "autofs")
+    };
+    fstab.above(dir).map(|mount| mount.point.clone()).filter(|point| !is_mounted(point)).min()
+}
+
+/// `bramble disk` leaves this state when it gives up a dead disk.
+fn awaited_data(dirs: &DataDir) -> Option<Finding> {
+    let (advice, command) = match InstalledRoster::read() {
+        _ if dirs.member.exists() || !dirs.staging().exists() => return None,
+        Some(roster) if roster.boards.len() > 1 => ("copy that from the other boards", "sudo bramble cluster rejoin"),
+        _ => ("restore a backup", "sudo bramble restore"),
+    };
+    let message = format!("bramble.service has no store, because it awaits its data: {advice}.");
+    Some(Finding::new("restore-unfinished", Critical, message).run(command.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_absent_mounts_above_the_store_count() {
+        let fstab = "a / ext4 rw\n#b /m ext4 rw\nc /m/usb vfat rw\nUUID=d\t/m/my\\040ssd/ ext4 nofail\ne none swap sw\n";
+        let find = |dir: &str, mounts: &str| unmounted_above(Path::new(dir), &Mounts::parse(fstab), &Mounts::parse(mounts));
+        assert_eq!(find("/m/my ssd/store", "s /m/my\\040ssd autofs rw").unwrap(), Path::new("/m/my ssd"));
+        assert_eq!(find("/m/my ssd/store", "d /m/my\\040ssd ext4 rw"), None);
+        assert_eq!(find("/m/usb2/store", ""), None);
+    }
+}

@@ -1,0 +1,174 @@
+//! Reads the records of the commands that have not finished, for the next command and for the status.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bramble_core::data_dir::DataDir;
+use bramble_core::escape::shell_word;
+use bramble_core::finding::Finding;
+use bramble_core::finding::Severity::{self, Warning};
+use bramble_core::server::UNFINISHED_COMMANDS;
+
+use super::admission::{Kind, Progress, Situation};
+use crate::board::k3s::model::handover::{IF_LOST, UNFINISHED};
+use crate::board::k3s::model::state::can_resume;
+use crate::board::k3s::model::{Assessment, Handover, Journal};
+use crate::board::machine::folder;
+use crate::board::machine::paths::{CLUSTER_DROP_IN, NOTE, RESTORE_COMMAND, RESTORE_UNFINISHED, SALVAGE, TRIAL_VARIABLES};
+use crate::board::machine::service::Service;
+use crate::terminal::{CommandError, Result, failure};
+
+/// The commands that leave a note, in the order in which to continue them.
+const NOTED: [Kind; 6] = [Kind::Disk, Kind::Restore, Kind::Recover, Kind::Rejoin, Kind::Install, Kind::Backup];
+
+/// A command that was interrupted, or still runs.
+pub struct Pending {
+    progress: Progress,
+    /// The command line that continues it.
+    line: String,
+}
+
+/// All unfinished commands, as far as this user can read their records. A damaged record is left to its own command.
+pub fn read(data_dir: Option<&Path>) -> Vec<Pending> {
+    let mut all = Vec::new();
+    if let Ok(Some(record)) = Handover::read() {
+        all.push(Pending {
+            progress: Progress::HandingOver { has_the_data: record.stage.runs_bramble() },
+            line: record.command_line(),
+        });
+    }
+    if let Ok(Some(journal)) = Journal::read() {
+        let is_current = Assessment::take().is_ok_and(|assessment| assessment.facts.as_ref().is_some_and(can_resume));
+        all.push(Pending { progress: Progress::Switching { is_current }, line: journal.command.line().into() });
+    }
+    let empty = data_dir.map(DataDir::at).filter(|dirs| !dirs.member.exists());
+    all.extend(NOTED.into_iter().filter_map(|kind| read_one(kind, empty.as_ref())));
+    all
+}
+
+/// Reads the command's own record, or else its note. `empty` is the service's data directory, if that has no store.
+fn read_one(kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
+    let note = fs::read_to_string(note_path(kind)).ok();
+    let moved_to = empty.and_then(|dirs| fs::read_link(dirs.moved_link()).ok());
+    let (progress, line) = match (kind, moved_to) {
+        (Kind::Disk, Some(target)) => (Progress::Moved, format!("sudo bramble disk {}", shell_word(&target))),
+        (Kind::Restore, _) if unfinished_restore().is_some() => (Progress::Restoring, restore_line(empty.is_some())),
+        (Kind::Backup, _) if note.is_none() && is_on_trial() => (Progress::Begun(kind), "sudo bramble backup".into()),
+        _ => (Progress::Begun(kind), note?),
+    };
+    Some(Pending { progress, line })
+}
+
+/// The source and the selection of an unfinished restore. They are empty if the record is damaged.
+pub fn unfinished_restore() -> Option<String> {
+    Path::new(RESTORE_UNFINISHED).exists().then(|| fs::read_to_string(RESTORE_UNFINISHED).unwrap_or_default())
+}
+
+/// The command line of the last restore. Its `--yes` must not be kept for a store that may have had writes since.
+pub fn restore_line(keeps_yes: bool) -> String {
+    let line = fs::read_to_string(RESTORE_COMMAND).unwrap_or_else(|_| "sudo bramble restore".into());
+    if keeps_yes { line } else { line.trim_end_matches(" --yes").into() }
+}
+
+/// Whether an interrupted run has left trial settings for the backups.
+pub fn is_on_trial() -> bool {
+    Path::new(TRIAL_VARIABLES).exists()
+}
+
+pub(super) fn note_path(kind: Kind) -> PathBuf {
+    Path::new(NOTE).with_added_extension(kind.name())
+}
+
+/// Fails if an unfinished command must be continued before `kind` can run.
+pub(super) fn admit(kind: Kind) -> Result<()> {
+    let service = Service::inspect_directories()?;
+    let all = read(Some(&service.config.data_dir));
+    if all.iter().any(|pending| pending.progress.is_continued_by(kind)) {
+        return Ok(());
+    }
+    let situation = Situation {
+        takes_backups: service.found.is_running() || is_on_trial(),
+        has_lost_disk: service.check_disk_is_mounted().is_err(),
+        is_cluster_member: Path::new(CLUSTER_DROP_IN).exists(),
+    };
+    if let Some(pending) = all.iter().find(|pending| !pending.progress.admits(kind, situation)) {
+        return Err(refusal(&pending.way_out(&service.config.data_dir), &pending.line));
+    }
+    for pending in &all {
+        println_escaped!("Note: `{}` was interrupted.", pending.line);
+    }
+    Ok(())
+}
+
+/// The error for an unfinished command, which `line` continues. `way_out` is the sentence for an owner who cannot run that.
+pub fn refusal(way_out: &str, line: &str) -> CommandError {
+    failure("an earlier command has not finished").unchanged().remedy(format!("{way_out}. Otherwise, continue it with: {line}"))
+}
+
+/// Removes the records of these commands. If a power cut undoes this, their next run merely repeats its last step.
+pub(super) fn close(kinds: &[Kind]) -> Result<()> {
+    for kind in kinds {
+        folder::remove_unsynced(note_path(*kind))?;
+    }
+    if kinds.contains(&Kind::Restore) {
+        folder::remove_unsynced(SALVAGE)?;
+        folder::remove_unsynced(RESTORE_UNFINISHED)?;
+    }
+    Ok(())
+}
+
+/// Tells the running server of the unfinished commands, other than those in k3s's report. It needs root, and takes no lock.
+pub fn publish() {
+    let mut published = None;
+    // A command may end, and publish that, between the reading and the writing.
+    loop {
+        let findings = Vec::from_iter(NOTED.into_iter().filter_map(|kind| Some(read_one(kind, None)?.public_finding(kind))));
+        if published.as_ref() == Some(&findings) {
+            return;
+        }
+        folder::publish(UNFINISHED_COMMANDS, (!findings.is_empty()).then_some(&findings));
+        published = Some(findings);
+    }
+}
+
+impl Pending {
+    /// Whether the command may have stopped the service, or taken its store.
+    pub fn explains_outage(&self) -> bool {
+        self.progress != Progress::Begun(Kind::Backup) || is_on_trial()
+    }
+
+    /// The report for the status.
+    pub fn finding(&self, severity: Severity) -> Finding {
+        let (id, subject) = match self.progress {
+            Progress::HandingOver { .. } => {
+                return Finding::new("switch-unfinished", severity, UNFINISHED).run(self.line.clone());
+            }
+            Progress::Switching { .. } => ("switch-unfinished", "A change of k3s's datastore"),
+            Progress::Restoring | Progress::Begun(Kind::Restore) => ("restore-unfinished", "A restore"),
+            Progress::Moved | Progress::Begun(Kind::Disk) => ("move-unfinished", "A move of the store"),
+            Progress::Begun(Kind::Backup) => ("backup-unfinished", "A change of the backups"),
+            Progress::Begun(_) => ("cluster-unfinished", "A change of this board's member"),
+        };
+        Finding::new(id, severity, format!("{subject} has not finished: unless it still runs, repeat it.")).run(self.line.clone())
+    }
+
+    /// The report for the status page. Its readers must not learn a bucket's options, or where a key is.
+    fn public_finding(&self, kind: Kind) -> Finding {
+        let file = if self.progress == Progress::Restoring { RESTORE_COMMAND.into() } else { note_path(kind) };
+        let is_private = self.line.contains("://") || self.line.contains(" --identity ");
+        self.finding(Warning).run(if is_private { format!("sudo cat {}", file.display()) } else { self.line.clone() })
+    }
+
+    /// The sentence for an owner who cannot continue the command.
+    fn way_out(&self, data_dir: &Path) -> String {
+        let dir = shell_word(data_dir);
+        match self.progress {
+            Progress::HandingOver { .. } => IF_LOST.into(),
+            Progress::Switching { .. } => "If it fails, see `sudo bramble k3s status`".into(),
+            Progress::Restoring => format!("To keep a store that is in place, run `sudo bramble restore {dir}`"),
+            Progress::Moved => format!("If the new disk is lost, run `sudo bramble disk {dir}`"),
+            Progress::Begun(kind) if !note_path(kind).exists() => "Its trial settings also end with a reboot".into(),
+            Progress::Begun(kind) => format!("To give it up, run `sudo rm {}`", note_path(kind).display()),
+        }
+    }
+}

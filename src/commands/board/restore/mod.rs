@@ -1,0 +1,163 @@
+//! `restore`: replaces the installed service's store with the newest good state.
+//!
+//! ```text
+//! arguments.rs  the arguments, and the command lines that repeat them
+//! source.rs     what the argument names, and opening its backups
+//! present.rs    the state of a store, running or stopped
+//! choice.rs     whether the present store or the chosen backup is newer
+//! histories.rs  opens the chosen backup, or asks which history is meant
+//! candidate.rs  what will be restored, and the report of it
+//! text.rs       describes a state
+//! journal.rs    what a later run needs to know about this one
+//! revision.rs   the revision at which the restored store continues
+//! replace.rs    the steps that change the board
+//! ```
+//!
+//! Nothing changes until the chosen state has been read in full and the operator has agreed.
+
+mod arguments;
+mod candidate;
+mod choice;
+mod histories;
+mod journal;
+mod present;
+mod replace;
+mod revision;
+mod source;
+mod text;
+
+use std::fs;
+
+use bramble_core::backup::{At, Attachment, BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
+use bramble_core::ext::ConfigExt as _;
+
+use super::backup::Resumption;
+use super::description::{self, BackupTarget, Earlier, Files, Incoming, ServiceRecord};
+use super::k3s::model::{carried_files, report};
+use super::machine::service::Service;
+use super::operation::{self, Kind, Operation, pending};
+use crate::terminal::progress::with_progress;
+use crate::terminal::{CommandError, Plan, Result, failure, misuse};
+use candidate::Candidate;
+use journal::LastRestore;
+use present::Present;
+use revision::Traces;
+use source::{Checked, Reader};
+
+pub use arguments::RestoreArgs;
+
+/// Runs the command. `identities` are the keys in the request's files.
+pub fn run(request: &RestoreArgs, identities: Identities) -> Result<()> {
+    operation::run(Kind::Restore, Some(request.command()), &request.invocation, |operation| {
+        restore(request, identities, operation)
+    })
+}
+
+fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation) -> Result<()> {
+    let mut opened = Service::inspect()?;
+    let service = &opened;
+    service.check_disk_is_mounted()?;
+    let reader = &Reader { identities, scratch: scratch_dir(&service.config.data_dir) };
+    let source = source::resolve(request.source.as_deref(), service)?;
+    source.check(&request.to_selection()).map_err(misuse)?;
+    let journal = LastRestore::read();
+    // If the store were read first, a running member's own log could seem newer than it.
+    let timeline = source.destination().map(|destination| Timeline::list(destination, None, &reader.identities)).transpose();
+    let (mut present, ledger) = match Present::inspect(&service.config, reader) {
+        // The operator has chosen the state, and the present store is only moved aside.
+        Err(error) if matches!(source, Source::File(..)) || request.history.is_some() || request.at.is_some() => {
+            println_escaped!("Warning: {error}.");
+            (Present::Unreadable("it could not be inspected".into()), Ledger::default())
+        }
+        inspected => inspected?,
+    };
+    if request.selection().is_empty() {
+        present = present.or_rolled_forward(&source, &service.config, reader)?;
+    }
+    let resumption = |file: Option<&BackupFile>, carried: &[Attachment]| match request.no_resume {
+        true => Resumption::Settled,
+        false => Resumption::plan(
+            service,
+            source.destination().zip(file),
+            reader.identities.recipients(),
+            &ServiceRecord::find(carried).backups,
+        ),
+    };
+    let is_same = journal.is_unfinished() && request.command() == pending::restore_line(false);
+    let is_unfinished = journal.is_unfinished() || operation.is_resumed;
+    let is_repeated = is_same || journal.resembles(&source, request);
+    match &present {
+        Present::Intact(store) if is_repeated && journal.has_restored(store.revision) => {
+            // An age names a later moment now, and the owner may mean either.
+            if !is_same && matches!(request.moment(), Some(At::Time(_))) {
+                let remedy = format!("First continue it with: {}", pending::restore_line(false));
+                return Err(failure("an earlier restore with the same --at has not finished").remedy(remedy));
+            }
+            let plan =
+                Plan::new(format!("An interrupted run has already restored the store from {source}. Only the start remains."));
+            let resumption = resumption(journal::restored_file().as_ref(), &carried_files(service));
+            return if operation.agree(&plan)? { replace::start(service, resumption) } else { Ok(()) };
+        }
+        Present::Intact(_) if is_unfinished && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) => {
+            return keep_present(service, operation);
+        }
+        _ => {}
+    }
+    match service.check_others_are_down() {
+        Err(refusal) if operation.consent.dry_run => println_escaped!("Note: a real run would refuse, because {refusal}."),
+        checked => checked?,
+    }
+    let Some(candidate) = Candidate::make(&source, timeline, &present, &ledger, request, service, reader)? else {
+        report::print_problem();
+        let ends_interrupted_run = is_repeated || operation.is_resumed && !journal.is_unfinished();
+        return if ends_interrupted_run { keep_present(service, operation) } else { Ok(()) };
+    };
+    Staging::check_replaceable(&service.config.data_dir)?;
+    let traces = Traces::gather(service, &candidate, &journal);
+    let carried = candidate.backup.as_ref().map_or(&[][..], |checked| &checked.backup.attachments);
+    let resumption = resumption(candidate.file.as_ref(), carried);
+    let earlier = source.destination().map(|destination| Earlier { destination, identities: &reader.identities });
+    let files = plan_files(&candidate, request, service, earlier)?;
+    let mut plan = candidate.describe(&present);
+    traces.describe(&mut plan, &candidate, &present);
+    files.describe(&mut plan);
+    resumption.describe(&mut plan);
+    if service.boards.is_none() && ServiceRecord::find(carried).roster().len() > 1 {
+        plan.say("This is a cluster's backup. If its other boards still run, use `bramble cluster replace` instead, which loses nothing.");
+    }
+    if !operation.agree(&plan)? {
+        return Ok(());
+    }
+    // The answer may have taken long.
+    service.check_others_are_down().map_err(CommandError::unchanged)?;
+    replace::replace(service, &source, request, candidate, &files, &traces, reader)?;
+    // The state may have brought settings along.
+    opened.reread()?;
+    replace::start(&opened, resumption)
+}
+
+/// Ends an interrupted restore with the store that is in place.
+fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
+    if operation.agree(&Plan::new("Plan: end the interrupted restore, and serve the present store."))? {
+        // This removes only an empty directory.
+        _ = fs::remove_dir(service.config.dirs().staging());
+        service.start()?;
+        Resumption::plan(service, None, &[], &BackupTarget::default()).apply(service);
+        report::print_findings();
+    }
+    Ok(())
+}
+
+/// Chooses the files to put back.
+fn plan_files(candidate: &Candidate, request: &RestoreArgs, service: &Service, earlier: Option<Earlier<'_>>) -> Result<Files> {
+    let Some(Checked { backup, .. }) = &candidate.backup else { return Ok(Files::default()) };
+    let is_same_member = candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
+    let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
+    let mut description = description::for_this_board(&backup.attachments, is_same_member, earlier)?;
+    // Release 0.5.0 has recorded no host name, but has named a single board's backups after it.
+    if let (Some(record), Some(file)) = (description.k3s.as_mut().filter(|record| record.is_single), &candidate.file) {
+        record.host_name.get_or_insert_with(|| file.member.clone());
+    }
+    let state = Incoming { description: &description, bootstrap: bootstrap.as_ref() };
+    if request.no_files { Files::without_files(service, state) } else { Files::plan(service, state) }
+}

@@ -1,0 +1,41 @@
+//! The client certificate that the commands use when none is given.
+
+use std::path::Path;
+
+use bramble_core::config::LOOPBACK_TLS_DIR;
+
+use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
+use crate::board::machine::service::tuning::Tuning;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::session::KUBEADM_PKI;
+
+const KUBEADM_FILES: [&str; 3] = ["ca.crt", "healthcheck-client.crt", "healthcheck-client.key"];
+const KUBEADM_MANIFESTS: &str = "/etc/kubernetes/manifests";
+
+/// Makes the client certificate of an installed folder, of `k3s switch --tls` or of kubeadm the default. It has no effect if a flag
+/// or a variable says where or how to connect.
+pub fn use_installed_certificates(line: &mut CommandLine) {
+    let connection_flags =
+        ["endpoints", "discovery-srv", "cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify"];
+    if connection_flags.iter().any(|name| line.is_given(name)) {
+        return;
+    }
+    let (dir, files) = if Path::new(INSTALLED).join(ROSTER).exists() {
+        (INSTALLED, [CA_CERT, CLIENT_CERT, CLIENT_KEY])
+    } else if Tuning::read().is_ok_and(|tuning| tuning.tls) {
+        (LOOPBACK_TLS_DIR, [CA_CERT, CLIENT_CERT, CLIENT_KEY])
+    } else if has_stacked_etcd() {
+        (KUBEADM_PKI, KUBEADM_FILES)
+    } else {
+        return;
+    };
+    for (flag, file) in ["cacert", "cert", "key"].into_iter().zip(files) {
+        line.set_text(flag, format!("{dir}/{file}"));
+    }
+}
+
+/// A node keeps the certificates after a move to an external datastore, but not the manifest. The pod has no manifests at all.
+fn has_stacked_etcd() -> bool {
+    let manifests = Path::new(KUBEADM_MANIFESTS);
+    Path::new(KUBEADM_PKI).join(KUBEADM_FILES[1]).exists() && (manifests.join("etcd.yaml").exists() || !manifests.exists())
+}

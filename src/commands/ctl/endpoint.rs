@@ -1,0 +1,127 @@
+//! `endpoint health|status|hashkv`
+
+use std::time::Instant;
+
+use bramble_core::config::value::Form;
+use bramble_core::go::{Nanos, format_duration};
+use bramble_core::grpc::Code;
+use bramble_core::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::Exit;
+use crate::client::{Client, Failure, block_on};
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::format::{HashReport, Health, HealthReport, StatusReport};
+use crate::frontend::session::{Session, check_key_is_readable};
+
+/// Flags of `endpoint`.
+pub const FLAGS: &[Flag] = &[switch("cluster", "use all members of the cluster, not only those in --endpoints")];
+/// Flags of `endpoint hashkv`.
+pub const HASH: &[Flag] = &[flag("rev", Form::Number, "0", "hash the history up to this revision; 0 means the latest")];
+
+/// The endpoints to act on: `--endpoints`, or with `--cluster` the client URLs of all members.
+pub fn endpoints(line: &CommandLine, session: &mut Session) -> Result<Vec<String>, Exit> {
+    if !line.is_on("cluster") {
+        return Ok(session.endpoints());
+    }
+    let response = session.call(&MemberListRequest { linearizable: true });
+    let add_context = |exit: Exit| Exit::error(format!("failed to fetch endpoints from etcd cluster member list: {}", exit.text));
+    Ok(response.map_err(add_context)?.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+}
+
+/// The time elapsed since `start`, formatted like a Go duration.
+pub fn took(start: Instant) -> String {
+    format_duration(Nanos(i64::try_from(start.elapsed().as_nanos()).unwrap_or(i64::MAX)))
+}
+
+/// `endpoint health`: checks all endpoints concurrently and reports them in completion order.
+pub fn health(line: &CommandLine) -> Result<(), Exit> {
+    // A failed login is reported as the error of its endpoint.
+    check_key_is_readable(line)?;
+    let mut session = Session::new(line)?;
+    let limit = session.timeout;
+    let endpoints = endpoints(line, &mut session)?;
+    let checks: FuturesUnordered<_> = endpoints
+        .into_iter()
+        .map(|endpoint| {
+            let mut client = session.client_for(std::slice::from_ref(&endpoint));
+            async move {
+                let start = Instant::now();
+                let key = bytes::Bytes::from_static(b"health");
+                let read = client.call(&RangeRequest { key, ..RangeRequest::default() }, Some(limit)).await;
+                let took = took(start);
+                let error = match read {
+                    // A permission error still proves that the cluster serves requests.
+                    Ok(_) | Err(Failure::Status { code: Code::PermissionDenied, .. }) => alarms(&mut client, limit).await,
+                    Err(failure) => failure.to_string(),
+                };
+                Health { endpoint, is_healthy: error.is_empty(), took, error }
+            }
+        })
+        .collect();
+    let report = HealthReport(block_on(checks.collect()));
+    session.show(&report)?;
+    if report.0.iter().any(|health| !health.is_healthy) {
+        return Err(Exit::error("unhealthy cluster"));
+    }
+    Ok(())
+}
+
+/// Describes the active alarms. Returns an empty string if there are none.
+async fn alarms(client: &mut Client, limit: std::time::Duration) -> String {
+    let Ok(response) = client.call(&AlarmRequest::default(), Some(limit)).await else {
+        return "Unable to fetch the alarm list".into();
+    };
+    if response.alarms.is_empty() {
+        return String::new();
+    }
+    let name = |alarm: i32| match AlarmType::try_from(alarm) {
+        Ok(kind @ (AlarmType::Nospace | AlarmType::Corrupt)) => kind.as_str_name(),
+        _ => "UNKNOWN",
+    };
+    response.alarms.iter().fold("Active Alarm(s): ".to_owned(), |text, alarm| text + name(alarm.alarm) + " ")
+}
+
+/// The responses by endpoint, and the last failure.
+type Responses<R> = (Vec<(String, R)>, Option<Exit>);
+
+/// Runs `call` on each endpoint in turn. Failures are reported on stderr, using `what` to name
+/// the requested data.
+fn call_each<R>(
+    line: &CommandLine,
+    session: &mut Session,
+    what: &str,
+    call: impl Fn(&mut Session) -> Result<R, Exit>,
+) -> Result<Responses<R>, Exit> {
+    let mut responses = Vec::new();
+    let mut last_error = None;
+    for endpoint in endpoints(line, session)? {
+        session.client = session.client_for(std::slice::from_ref(&endpoint));
+        match call(session) {
+            Ok(response) => responses.push((endpoint, response)),
+            Err(exit) => {
+                eprintln_lossy!("Failed to get the {what} of endpoint {endpoint} ({})", exit.text);
+                last_error = Some(exit);
+            }
+        }
+    }
+    Ok((responses, last_error))
+}
+
+/// `endpoint status`
+pub fn status(line: &CommandLine) -> Result<(), Exit> {
+    let mut session = Session::open(line)?;
+    let (responses, last_error) = call_each(line, &mut session, "status", |session| session.call(&StatusRequest {}))?;
+    session.show(&StatusReport(responses))?;
+    last_error.map_or(Ok(()), |_| Err(Exit::error("")))
+}
+
+/// `endpoint hashkv`
+pub fn hashkv(line: &CommandLine) -> Result<(), Exit> {
+    let mut session = Session::open(line)?;
+    let request = HashKvRequest { revision: line.number("rev") };
+    let (responses, last_error) = call_each(line, &mut session, "hash", |session| Ok(session.call_long(&request)?))?;
+    session.show(&HashReport(responses))?;
+    last_error.map_or(Ok(()), Err)
+}

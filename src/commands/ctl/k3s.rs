@@ -1,0 +1,241 @@
+//! The arguments of `k3s`.
+
+use std::time::Duration;
+
+use argh::{ArgsInfo, FromArgs};
+use bramble_core::{escape, json};
+
+use super::Exit;
+use super::cluster::arguments::{options, parse_boards};
+use crate::board::cluster::coordinator::workspace::Options;
+use crate::board::k3s::model::{Assessment, report};
+use crate::board::k3s::several::{agent, coordinator};
+use crate::board::k3s::single::{Choice, Direction, SwitchArgs, Wishes};
+use crate::board::operation::Invocation;
+use crate::board::remote::ssh::Ssh;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::native::Run;
+use crate::frontend::output::Format;
+use crate::frontend::session::invocation;
+use crate::terminal::{Consent, LABEL_WIDTH, wrap_for};
+
+/// How long k3s may take to start, in seconds. A Pi with an SD card can need minutes.
+const DEFAULT_WAIT_SECS: u32 = 300;
+
+/// Move k3s servers to Bramble or back, or check this board's. Run it as root, or with --ssh.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(note = "No command deletes data. After an interruption, run `switch` or `leave`.")]
+pub struct K3s {
+    #[argh(subcommand)]
+    command: Subcommand,
+}
+
+#[derive(ArgsInfo, FromArgs)]
+#[argh(subcommand)]
+enum Subcommand {
+    Switch(Switch),
+    Leave(Leave),
+    Status(Status),
+    Step(Step),
+}
+
+/// Move k3s from SQLite or its embedded etcd to Bramble, or prepare for its installation.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "switch",
+    example = "sudo {command_name}\nsudo {command_name} --yes --tls --low-wear\n{command_name} pi1 pi2 pi3 --ssh",
+    note = "When it asks, its plan includes --tls, and --low-wear unless k3s had etcd. With --yes, only flags turn them on.",
+    note = "If k3s does not come up on Bramble, it gets its own datastore back, with every write."
+)]
+#[allow(clippy::struct_excessive_bools)] // flags
+struct Switch {
+    /// NAME or NAME=ADDRESS of each server, with --ssh
+    #[argh(positional, arg_name = "[board...]")]
+    boards: Vec<String>,
+    /// change several servers through ssh, from any machine and without sudo
+    #[argh(switch)]
+    ssh: bool,
+    /// the user on the boards (default: as ssh is configured)
+    #[argh(option, arg_name = "user")]
+    ssh_user: Option<String>,
+    /// directory of the cluster's CA (default: bramble-cluster)
+    #[argh(option, arg_name = "dir")]
+    out: Option<String>,
+    /// let only root use the store, by mutual TLS
+    #[argh(switch)]
+    tls: bool,
+    /// let every local user use the store
+    #[argh(switch)]
+    no_tls: bool,
+    /// sync Kubernetes's leases and events only every 30 s, and turn lazytime on
+    #[argh(switch)]
+    low_wear: bool,
+    /// sync every write
+    #[argh(switch)]
+    no_low_wear: bool,
+    /// if the store holds an earlier cluster, give that to k3s
+    #[argh(switch, long = "continue")]
+    continues: bool,
+    /// if the store holds an earlier cluster, move that aside
+    #[argh(switch)]
+    fresh: bool,
+    /// how long k3s may take to become ready and to write (default: 300)
+    #[argh(option, arg_name = "seconds", default = "DEFAULT_WAIT_SECS")]
+    wait: u32,
+    /// show the plan, but change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+}
+
+/// Return one k3s server to SQLite, or several to etcd, with the current data, and turn Bramble off.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "leave",
+    example = "sudo {command_name}\n{command_name} --ssh",
+    note = "A single server needs the sqlite3 program."
+)]
+struct Leave {
+    /// NAME or NAME=ADDRESS of each server, with --ssh (default: those in --out)
+    #[argh(positional, arg_name = "[board...]")]
+    boards: Vec<String>,
+    /// change several servers through ssh, from any machine and without sudo
+    #[argh(switch)]
+    ssh: bool,
+    /// the user on the boards (default: as ssh is configured)
+    #[argh(option, arg_name = "user")]
+    ssh_user: Option<String>,
+    /// directory of the cluster's CA (default: bramble-cluster)
+    #[argh(option, arg_name = "dir")]
+    out: Option<String>,
+    /// how long k3s may take to become ready and to write (default: 300)
+    #[argh(option, arg_name = "seconds", default = "DEFAULT_WAIT_SECS")]
+    wait: u32,
+    /// show the plan, but change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+}
+
+/// Show whether this board's k3s uses Bramble, and what to do next.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "status",
+    example = "sudo {command_name}\nsudo {command_name} -w json",
+    note = "The exit code is 1 if there is a warning."
+)]
+struct Status {}
+
+/// Take one step of a switch of several servers on this board, for owners without ssh.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    subcommand,
+    name = "step",
+    example = "sudo {command_name} prepare bramble-cluster/pi1",
+    note = "A board cannot check the others: follow \"Without ssh\" in the manual's k3s-servers.md."
+)]
+struct Step {
+    /// prepare, hold, convert, retire, install, start, finish; pause, drain, restore, release, join, clean; revert or resume
+    #[argh(positional)]
+    name: String,
+    /// for prepare, this board's folder; for join, a server's ADDRESS:PORT
+    #[argh(positional)]
+    argument: Option<String>,
+    /// how long k3s may take to become ready and to write (default: 300)
+    #[argh(option, arg_name = "seconds", default = "DEFAULT_WAIT_SECS")]
+    wait: u32,
+}
+
+/// The arguments that make a command one for several servers.
+struct Servers {
+    boards: Vec<String>,
+    ssh: bool,
+    ssh_user: Option<String>,
+    out: Option<String>,
+}
+
+impl Servers {
+    fn run(self, request: &SwitchArgs) -> Result<(), Exit> {
+        if !self.ssh && self.boards.is_empty() && self.ssh_user.is_none() && self.out.is_none() {
+            return Ok(request.run()?);
+        }
+        if !self.ssh {
+            return Err(Exit::bad_args("several servers need --ssh. For a route without it, see `bramble k3s step --help`"));
+        }
+        if request.choice.is_some() || request.wishes.tls == Some(false) || request.wishes.low_wear == Some(true) {
+            return Err(Exit::bad_args("--no-tls, --low-wear, --continue and --fresh are for a single server"));
+        }
+        let ssh = Ssh::new(true, self.ssh_user.as_deref())?;
+        let options = Options { ssh, ..options(self.out.as_deref(), None, request.invocation.consent)? };
+        let boards = if self.boards.is_empty() { Vec::new() } else { parse_boards(&self.boards)? };
+        Ok(coordinator::run(request.command, boards, &options, request.timeout)?)
+    }
+}
+
+impl Run for K3s {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let invocation = |dry_run, yes| invocation("k3s", line, Consent { dry_run, yes });
+        match self.command {
+            Subcommand::Status(_) => print_status(Format::requested(line)?),
+            Subcommand::Step(Step { name, argument, wait }) => {
+                Ok(agent::run(&name, argument.as_deref(), Duration::from_secs(wait.into()), &invocation(false, true)?)?)
+            }
+            Subcommand::Leave(Leave { boards, ssh, ssh_user, out, wait, dry_run, yes }) => {
+                Servers { boards, ssh, ssh_user, out }.run(&request(Direction::Leave, wait, invocation(dry_run, yes)?)?)
+            }
+            Subcommand::Switch(args) => {
+                let continues = either(args.continues, args.fresh, "--continue and --fresh")?;
+                let request = SwitchArgs {
+                    choice: continues.map(|continues| if continues { Choice::Continue } else { Choice::Fresh }),
+                    wishes: Wishes {
+                        tls: either(args.tls, args.no_tls, "--tls and --no-tls")?,
+                        low_wear: either(args.low_wear, args.no_low_wear, "--low-wear and --no-low-wear")?,
+                    },
+                    ..request(Direction::Switch, args.wait, invocation(args.dry_run, args.yes)?)?
+                };
+                Servers { boards: args.boards, ssh: args.ssh, ssh_user: args.ssh_user, out: args.out }.run(&request)
+            }
+        }
+    }
+}
+
+fn request(command: Direction, wait: u32, invocation: Invocation) -> Result<SwitchArgs, Exit> {
+    if wait == 0 {
+        return Err(Exit::bad_args("--wait must be at least one second"));
+    }
+    Ok(SwitchArgs { command, invocation, timeout: Duration::from_secs(wait.into()), choice: None, wishes: Wishes::default() })
+}
+
+/// Whether the first of two opposite flags is given. `None` if neither is.
+fn either(first: bool, second: bool, names: &str) -> Result<Option<bool>, Exit> {
+    if first && second {
+        return Err(Exit::bad_args(format!("{names} exclude each other")));
+    }
+    Ok((first || second).then_some(first))
+}
+
+fn print_status(format: Format) -> Result<(), Exit> {
+    if !matches!(format, Format::Simple | Format::Json) {
+        return Err(Exit::bad_feature("k3s status supports only --write-out=simple and json"));
+    }
+    let assessment = Assessment::take()?.with_service_state();
+    report::publish();
+    if format == Format::Json {
+        println_lossy!("{}", escape::json(&json::to_string(&assessment.report)));
+    } else {
+        for (label, text) in assessment.lines() {
+            println_lossy!(
+                "{}",
+                wrap_for(std::io::stdout(), &escape::text(&format!("{label:<LABEL_WIDTH$}{text}")), LABEL_WIDTH)
+            );
+        }
+    }
+    assessment.report.problem().map_or(Ok(()), |_| Err(Exit::error("")))
+}

@@ -1,0 +1,190 @@
+//! `make-mirror`: copies keys to another cluster and then forwards changes to them. Leases are not
+//! mirrored, so a copied key has no lease.
+
+use std::time::{Duration, Instant};
+
+use bramble_core::config::lossless;
+use bramble_core::config::value::Form;
+use bramble_core::pb::etcdserverpb::request_op::Request;
+use bramble_core::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
+use bramble_core::pb::mvccpb::event::EventType;
+use bytes::Bytes;
+
+use super::Exit;
+use crate::client::{Client, Endpoint, Failure, Options, block_on, timeout_after};
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::prefix::prefix_range;
+use crate::frontend::session::{Session, log_in, login, tls};
+use crate::frontend::watch_stream::{WatchStream, reason};
+
+/// Flags of `make-mirror`.
+pub const FLAGS: &[Flag] = &[
+    flag("prefix", Form::Text, "", "mirror only the keys that start with this prefix"),
+    flag("dest-prefix", Form::Text, "", "replace --prefix with this prefix in the destination"),
+    switch("no-dest-prefix", "strip --prefix from the keys in the destination"),
+    flag("rev", Form::Number, "0", "skip the initial copy and mirror the changes from this revision on"),
+    flag("max-txn-ops", Form::Number, "128", "maximum number of operations per destination transaction"),
+    switch("once", "exit after the initial copy instead of following changes"),
+    flag("dest-cacert", Form::Text, "", "PEM file with the CA certificates that verify the destination"),
+    flag("dest-cert", Form::Text, "", "PEM file with the client certificate for the destination"),
+    flag("dest-key", Form::Text, "", "PEM file with the private key of --dest-cert"),
+    flag("dest-insecure-transport", Form::Bool, "true", "like --insecure-transport, for the destination"),
+    flag("dest-user", Form::Text, "", "log in to the destination as NAME:PASSWORD, or as NAME with a password prompt"),
+    flag("dest-password", Form::Text, "", "password for --dest-user, which is then taken as the name only"),
+];
+
+/// The number of keys per range request.
+const BATCH: i64 = 1000;
+/// The payload limit of a transaction, well below etcd's default request size limit.
+const MAX_TXN_BYTES: usize = 1 << 20;
+/// How often the number of mirrored keys is printed.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Batches writes to the destination cluster into transactions.
+struct Mirror {
+    destination: Client,
+    prefix: Vec<u8>,
+    new_prefix: Vec<u8>,
+    max_ops: usize,
+    pending: Vec<RequestOp>,
+    bytes: usize,
+    count: u64,
+    reported: Instant,
+}
+
+impl Mirror {
+    fn key(&self, key: &[u8]) -> Bytes {
+        [&self.new_prefix, key.strip_prefix(&*self.prefix).unwrap_or(key)].concat().into()
+    }
+
+    async fn add(&mut self, request: Request, bytes: usize) -> Result<(), Failure> {
+        if self.pending.len() >= self.max_ops || self.bytes + bytes > MAX_TXN_BYTES {
+            self.flush().await?;
+        }
+        self.pending.push(RequestOp { request: Some(request) });
+        self.bytes += bytes;
+        self.count += 1;
+        if self.reported.elapsed() > REPORT_INTERVAL {
+            self.reported = Instant::now();
+            println_lossy!("{}", self.count);
+        }
+        Ok(())
+    }
+
+    async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), Failure> {
+        let key = self.key(key);
+        let bytes = key.len() + value.len();
+        self.add(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() }), bytes).await
+    }
+
+    async fn flush(&mut self) -> Result<(), Failure> {
+        if !self.pending.is_empty() {
+            let success = std::mem::take(&mut self.pending);
+            self.destination.call(&TxnRequest { success, ..TxnRequest::default() }, None).await?;
+        }
+        self.bytes = 0;
+        Ok(())
+    }
+}
+
+/// `make-mirror DESTINATION`
+pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
+    let [endpoint] = &line.args[..] else { return Err(Exit::bad_args("make-mirror takes one destination argument")) };
+    if line.is_on("no-dest-prefix") && !line.text("dest-prefix").is_empty() {
+        let why = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
+        return Err(Exit::bad_args(why));
+    }
+    // etcdctl asks for the destination's password first.
+    let credentials = login(line.text("dest-user"), line.text("dest-password"), "Destination Password: ")?;
+    let mut session = Session::open(line)?;
+    let prefix = line.text("prefix");
+    let new_prefix = match line.text("dest-prefix") {
+        _ if line.is_on("no-dest-prefix") => "",
+        "" => prefix,
+        other => other,
+    };
+    let options = Options {
+        endpoints: vec![Endpoint::parse(endpoint)],
+        tls: tls(line, "dest-")?,
+        always_tls: !line.is_on("dest-insecure-transport"),
+        credentials,
+        ..session.client.options().clone()
+    };
+    let mut mirror = Mirror {
+        destination: Client::new(options),
+        prefix: lossless::bytes(prefix),
+        new_prefix: lossless::bytes(new_prefix),
+        max_ops: usize::try_from(line.number("max-txn-ops")).ok().filter(|max| *max > 0).unwrap_or(1),
+        pending: Vec::new(),
+        bytes: 0,
+        count: 0,
+        reported: Instant::now(),
+    };
+    log_in(&mut mirror.destination, session.timeout)?;
+    let since = line.number("rev");
+    block_on(async {
+        let revision = if since > 0 { since - 1 } else { copy_existing(&mut session.client, &mut mirror).await? };
+        if line.is_on("once") {
+            println_lossy!("{}", mirror.count);
+            return Ok(());
+        }
+        follow_changes(&mut session.client, &mut mirror, revision + 1).await
+    })
+}
+
+/// Copies all existing keys at a single revision, and returns that revision.
+async fn copy_existing(source: &mut Client, mirror: &mut Mirror) -> Result<i64, Exit> {
+    let (key, range_end) = prefix_range(&mirror.prefix);
+    let mut request = RangeRequest { key, range_end, limit: BATCH, ..RangeRequest::default() };
+    loop {
+        let response = source.call(&request, None).await?;
+        if request.revision == 0 {
+            request.revision = response.header.unwrap_or_default().revision;
+        }
+        let last = response.kvs.last().map(|kv| kv.key.clone());
+        for kv in response.kvs {
+            mirror.put(&kv.key, kv.value).await?;
+        }
+        match last.filter(|_| response.more) {
+            Some(last) => request.key = [&last[..], &[0]].concat().into(),
+            None => break,
+        }
+    }
+    mirror.flush().await?;
+    Ok(request.revision)
+}
+
+/// Forwards changes in revision order. The changes of one revision share a transaction unless they
+/// exceed its limits.
+async fn follow_changes(source: &mut Client, mirror: &mut Mirror, start_revision: i64) -> Result<(), Exit> {
+    let (key, range_end) = prefix_range(&mirror.prefix);
+    let mut events = WatchStream::default();
+    events.add(source, WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() })?;
+    loop {
+        let Some(notification) = timeout_after(Some(REPORT_INTERVAL), events.next(source)).await.transpose()? else {
+            println_lossy!("{}", mirror.count);
+            continue;
+        };
+        if notification.response.canceled {
+            return Err(Exit::error(reason(&notification.response)));
+        }
+        let mut revision = 0;
+        for event in notification.response.events {
+            let is_put = event.r#type() == EventType::Put;
+            let kv = event.kv.unwrap_or_default();
+            if kv.mod_revision != revision {
+                mirror.flush().await?;
+                revision = kv.mod_revision;
+            }
+            if is_put {
+                mirror.put(&kv.key, kv.value).await?;
+            } else {
+                let key = mirror.key(&kv.key);
+                mirror
+                    .add(Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }), kv.key.len())
+                    .await?;
+            }
+        }
+        mirror.flush().await?;
+    }
+}

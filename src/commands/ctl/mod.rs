@@ -1,0 +1,55 @@
+//! The operator commands. They accept etcdctl's flags and environment variables and match its
+//! output formats and exit codes, so that a machine needs only the one binary.
+//!
+//! ```text
+//! commands.rs      the command table and dispatch
+//! command.rs       an entry of that table, and its usage text
+//! overview.rs      the top-level help
+//! stopped.rs       opens a stopped member
+//! tokenize.rs      splits the input lines of `txn` and interactive `watch`
+//! ```
+//!
+//! `backup.rs`, `cluster/`, `disk.rs`, `k3s.rs`, `migrate.rs`, `restore.rs`, `status/` and `verify.rs` are Bramble's own commands.
+//! The remaining files implement etcdctl's. `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
+
+mod auth;
+mod backup;
+mod check;
+mod cluster;
+mod command;
+mod commands;
+mod completion;
+mod disk;
+mod endpoint;
+mod k3s;
+mod kv;
+mod lease;
+mod lock;
+mod maintenance;
+mod member;
+mod migrate;
+mod mirror;
+mod offline;
+mod overview;
+mod restore;
+mod role;
+mod snapshot;
+mod snapshot_list;
+mod status;
+mod stopped;
+#[cfg(test)]
+mod tests;
+mod tokenize;
+mod txn;
+mod user;
+mod verify;
+mod watch;
+
+pub use crate::terminal::Exit;
+pub use commands::{brief_help, first_word, is_command, run};
+// For the fuzz targets.
+#[doc(hidden)]
+pub use crate::{
+    board::cluster::pki::roster,
+    registry::{decode, render},
+};

@@ -1,0 +1,213 @@
+//! `watch`: prints events as they arrive, and optionally runs a command for each. In interactive
+//! mode several watches share one stream.
+
+use std::io::BufRead;
+use std::process::{Command, ExitStatus};
+use std::thread;
+
+use bramble_core::config::lossless;
+use bramble_core::config::value::Form;
+use bramble_core::go::{quote, quote_bytes};
+use bramble_core::pb::etcdserverpb::WatchCreateRequest;
+use futures_lite::future;
+use smol::channel::{self, Receiver};
+
+use super::Exit;
+use super::tokenize::split;
+use crate::client::block_on;
+use crate::frontend::flags::{CommandLine, Flag, flag, switch};
+use crate::frontend::prefix::prefix_range;
+use crate::frontend::session::Session;
+use crate::frontend::watch_stream::{Notification, WatchStream, reason};
+
+/// Flags of `watch`.
+pub const FLAGS: &[Flag] = &[
+    switch("prefix", "watch all keys that start with KEY"),
+    flag("rev", Form::Number, "0", "replay changes from this revision on; 0 means new changes only"),
+    switch("prev-kv", "also print the previous key and value"),
+    switch("progress-notify", "periodically print the server's revision while there are no events"),
+    Flag { short: Some('i'), ..switch("interactive", "read `watch KEY` and `progress` commands from stdin") },
+];
+/// Settings that exist only as `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
+pub const VARIABLES: &[Flag] = &[
+    flag("watch-key", Form::Text, "", "the key to watch, instead of an argument"),
+    flag("watch-range-end", Form::Text, "", "the end of the range to watch"),
+];
+
+const NO_KEY: &str = "bad number of arguments";
+
+/// The watches of one session, each with the command to run per event (empty for none).
+struct Watches {
+    session: Session,
+    events: WatchStream,
+    commands: Vec<Vec<String>>,
+}
+
+/// `watch [KEY [END]] [-- COMMAND...]`
+pub fn watch(line: &CommandLine) -> Result<(), Exit> {
+    let key = line.text("watch-key");
+    let end = line.text("watch-range-end");
+    if key.is_empty() && !end.is_empty() {
+        let why = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}", quote(end));
+        return Err(Exit::bad_args(why));
+    }
+    if line.is_on("interactive") {
+        return interactive(line);
+    }
+    let request = watch_request(line, line).map_err(Exit::bad_args)?;
+    let mut watches = Watches::open(line)?;
+    watches.add(request)?;
+    while !watches.events.is_empty() {
+        let notification = block_on(watches.events.next(&mut watches.session.client))?;
+        watches.show(&notification)?;
+    }
+    Err(Exit::interrupted("watch is canceled by the server"))
+}
+
+/// Builds the watch request and the per-event command from `line`. `variables` is the process's own
+/// command line, which holds the environment settings.
+fn watch_request(line: &CommandLine, variables: &CommandLine) -> Result<(WatchCreateRequest, Vec<String>), String> {
+    let before = line.before_dashes.unwrap_or(line.args.len());
+    let mut keys = line.args[..before].to_vec();
+    let command = line.args[before..].to_vec();
+    if line.before_dashes.is_some() && command.is_empty() {
+        return Err("bad number of arguments (found separator --, but no commands)".into());
+    }
+    let from_env = ["watch-key", "watch-range-end"].map(|name| variables.text(name).to_owned());
+    if !from_env[0].is_empty() {
+        if !keys.is_empty() {
+            return Err("bad number of arguments (found conflicting environment key)".into());
+        }
+        keys = from_env.into_iter().filter(|key| !key.is_empty()).collect();
+    }
+    let (key, end) = match &keys[..] {
+        [] => return Err(NO_KEY.into()),
+        [_, _] if line.is_on("prefix") => return Err("`range_end` and `--prefix` are mutually exclusive".into()),
+        [key, end] => (lossless::bytes(key), lossless::bytes(end)),
+        [key, ..] if line.is_on("prefix") => prefix_range(&lossless::bytes(key)),
+        [key, ..] => (lossless::bytes(key), Vec::new()),
+    };
+    let create = WatchCreateRequest {
+        // An empty key stands for the smallest possible key.
+        key: if key.is_empty() { vec![0] } else { key }.into(),
+        range_end: end.into(),
+        start_revision: line.number("rev"),
+        progress_notify: line.is_on("progress-notify"),
+        prev_kv: line.is_on("prev-kv"),
+        ..WatchCreateRequest::default()
+    };
+    Ok((create, command))
+}
+
+enum Next {
+    /// A line of input, or `None` at the end of stdin.
+    Typed(Option<String>),
+    Notification(Notification),
+}
+
+fn interactive(line: &CommandLine) -> Result<(), Exit> {
+    let mut watches = Watches::open(line)?;
+    let lines = stdin();
+    loop {
+        let typed = async { Ok(Next::Typed(lines.recv().await.ok())) };
+        let notification = async {
+            match watches.events.is_empty() {
+                true => future::pending().await,
+                false => watches.events.next(&mut watches.session.client).await.map(Next::Notification),
+            }
+        };
+        match block_on(future::or(typed, notification))? {
+            Next::Notification(notification) => watches.show(&notification)?,
+            Next::Typed(Some(text)) => watches.execute(&text, line)?,
+            Next::Typed(None) => return Err(Exit::invalid_input("error reading watch request line: EOF")),
+        }
+    }
+}
+
+/// Returns the lines of stdin. A thread reads them, because reading blocks.
+fn stdin() -> Receiver<String> {
+    let (sender, receiver) = channel::bounded(1);
+    thread::spawn(move || {
+        for line in std::io::stdin().lock().split(b'\n').map_while(Result::ok) {
+            if sender.send_blocking(lossless::encode(line.strip_suffix(b"\r").unwrap_or(&line))).is_err() {
+                return;
+            }
+        }
+    });
+    receiver
+}
+
+impl Watches {
+    fn open(line: &CommandLine) -> Result<Watches, Exit> {
+        Ok(Watches { session: Session::open(line)?, events: WatchStream::default(), commands: Vec::new() })
+    }
+
+    fn add(&mut self, (create, command): (WatchCreateRequest, Vec<String>)) -> Result<(), Exit> {
+        self.events.add(&mut self.session.client, create)?;
+        self.commands.push(command);
+        Ok(())
+    }
+
+    /// Prints a notification once for each watch that it applies to, and runs that watch's command.
+    fn show(&mut self, notification: &Notification) -> Result<(), Exit> {
+        for watch in &notification.watches {
+            if notification.response.canceled {
+                eprintln_lossy!("watch was canceled ({})", reason(&notification.response));
+            }
+            if notification.is_progress() {
+                self.session.out.line(format_args!("progress notify: {}", notification.revision()));
+            }
+            self.session.show(&notification.response)?;
+            if !self.commands[*watch].is_empty() {
+                run_for_each(&self.commands[*watch], notification)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes one line of interactive input.
+    fn execute(&mut self, text: &str, variables: &CommandLine) -> Result<(), Exit> {
+        let words = split(text).map_err(Exit::invalid_input)?;
+        match words.first().map(String::as_str) {
+            None => eprintln_lossy!("Invalid command: {text} (watch and progress supported)"),
+            Some("progress") => self.events.request_progress(&mut self.session.client)?,
+            Some("watch") if words.len() < 2 && variables.text("watch-key").is_empty() => {
+                eprintln_lossy!("Invalid command {text} (command type or key is not provided)");
+            }
+            Some("watch") => {
+                let mut line = CommandLine::new(FLAGS);
+                line.parse_rest(&mut words[1..].iter().map(String::as_str)).map_err(Exit::bad_args)?;
+                self.add(watch_request(&line, variables).map_err(Exit::bad_args)?)?;
+            }
+            Some(_) => eprintln_lossy!("Invalid command {text} (only support watch)"),
+        }
+        Ok(())
+    }
+}
+
+/// Formats a child's exit status as Go does.
+pub fn ended(status: ExitStatus) -> String {
+    status.to_string().replace("exit status: ", "exit status ")
+}
+
+fn run_for_each(command: &[String], notification: &Notification) -> Result<(), Exit> {
+    for event in &notification.response.events {
+        let kv = event.kv.clone().unwrap_or_default();
+        let status = Command::new(lossless::os_string(&command[0]))
+            .args(command[1..].iter().map(|arg| lossless::os_string(arg)))
+            .env("ETCD_WATCH_REVISION", notification.revision().to_string())
+            .env("ETCD_WATCH_EVENT_TYPE", quote(event.r#type().as_str_name()))
+            .env("ETCD_WATCH_KEY", quote_bytes(&kv.key))
+            .env("ETCD_WATCH_VALUE", quote_bytes(&kv.value))
+            .status();
+        let error = match status {
+            Ok(status) if status.success() => continue,
+            Ok(status) => ended(status),
+            Err(error) => error.to_string(),
+        };
+        let words: Vec<String> = command.iter().map(|word| quote(word)).collect();
+        eprintln_lossy!("command [{}] error ({error})", words.join(" "));
+        return Err(Exit::error(""));
+    }
+    Ok(())
+}

@@ -1,0 +1,49 @@
+//! `--discovery-srv`: takes a command's endpoints from DNS SRV records.
+
+use bramble_core::net::resolver::LookupError;
+use bramble_core::net::resolver::srv::{self, Service, Target};
+
+use super::flags::CommandLine;
+use crate::terminal::Exit;
+
+/// The endpoints of a command. As in etcdctl, the records take precedence over `--endpoints`, which applies if
+/// `--insecure-discovery=false` rejects all of them.
+pub fn endpoints(line: &CommandLine) -> Result<Vec<String>, Exit> {
+    let domain = line.text("discovery-srv");
+    if domain.is_empty() {
+        return Ok(line.list("endpoints"));
+    }
+    let is_strict = !line.is_on("insecure-discovery");
+    let mut urls = Vec::new();
+    for (service, targets) in lookup(domain, line.text("discovery-srv-name"))? {
+        if is_strict && service.is_tls && line.text("cacert").is_empty() && !line.is_on("insecure-skip-tls-verify") {
+            srv::check_within(&targets, domain).map_err(|why| Exit::error(format!("{why}: set --cacert")))?;
+        }
+        for url in targets.iter().map(|target| service.url(target)) {
+            if is_strict && !service.is_tls {
+                eprintln_lossy!("ignoring discovered insecure endpoint {url:?}");
+            } else {
+                urls.push(url);
+            }
+        }
+    }
+    Ok(if urls.is_empty() { line.list("endpoints") } else { urls })
+}
+
+/// The records of each scheme that has some. Fails if neither has.
+fn lookup(domain: &str, suffix: &str) -> Result<Vec<(Service, Vec<Target>)>, Exit> {
+    let mut found = Vec::new();
+    let mut errors = Vec::new();
+    for service in Service::both("etcd-client", suffix, domain) {
+        match service.lookup() {
+            Ok(targets) => found.push((service, targets)),
+            Err(LookupError::NotFound) => errors.push(format!("{} has no SRV records", service.name)),
+            Err(error) => errors.push(format!("cannot look up {}: {error}", service.name)),
+        }
+    }
+    if found.is_empty() {
+        let errors = errors.join(" and ");
+        return Err(Exit::error(format!("dns lookup errors: {errors}: use --endpoints instead of --discovery-srv")));
+    }
+    Ok(found)
+}

@@ -1,0 +1,140 @@
+//! The argument and the flags with which a command names a saved state.
+
+use std::path::PathBuf;
+
+use bramble_core::backup::{
+    Asker, At, Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, RestoreOptions, Restored, Selection,
+    Source, restore_opened, scratch_dir,
+};
+use bramble_core::config::value::Form;
+use bramble_core::config::{Config, lossless};
+use bramble_core::error::Fault;
+use bramble_core::escape;
+use bramble_core::ext::ConfigExt as _;
+
+use super::flags::{CommandLine, Flag, flag};
+use super::session::given_endpoints;
+use crate::board::backup::readable_destination;
+use crate::board::machine::service::Service;
+use crate::board::operation::check_target;
+use crate::terminal::progress::with_progress;
+use crate::terminal::{Exit, wrap_for};
+
+pub const AT: Flag =
+    flag("at", Form::Text, "", "with scheduled backups: the revision, time (14:30) or age (10m) instead of the newest");
+pub const MEMBER: Flag = flag("member", Form::Text, "", "with scheduled backups of several members: whose to use");
+pub const HISTORY: Flag =
+    flag("history", Form::Number, "0", "with scheduled backups of several stores: the history, as `snapshot list` numbers it");
+
+/// A saved state that has been named, but not read.
+pub struct Named {
+    pub source: Source,
+    pub selection: Selection,
+    pub asker: Asker,
+    /// The directory for temporary files.
+    scratch: PathBuf,
+}
+
+impl Named {
+    /// Resolves `place`, or else the backups of this board's service.
+    pub fn new(place: Option<&str>, selection: Selection, line: &CommandLine) -> Result<Named, Exit> {
+        let (source, asker) = match place {
+            Some(place) => (Source::resolve(place, &variables())?, Asker::default()),
+            None => service_backups(line).map(|(destination, asker)| (Source::Scheduled(destination), asker))?,
+        };
+        source.check(&selection).map_err(Exit::bad_args)?;
+        Ok(Named { source, selection, asker, scratch: scratch_dir(&lossless::path(place.unwrap_or_default())) })
+    }
+
+    /// Reads the argument and the flags of `snapshot COMMAND`.
+    pub fn from_line(command: &str, line: &CommandLine) -> Result<Named, Exit> {
+        let given = |flag: Flag| line.is_given(flag.name).then(|| line.text(flag.name));
+        let at = given(AT).map(str::parse::<At>).transpose().map_err(|why| Exit::bad_args(format!("invalid --at: {why}")))?;
+        let history = given(HISTORY).map(|_| line.number(HISTORY.name).cast_unsigned());
+        let selection = Selection { member: given(MEMBER).map(str::to_owned), history, at };
+        let usage = format!("snapshot {command} requires exactly one argument");
+        match &line.args[..] {
+            [place] => Named::new(Some(place), selection, line),
+            // In a script for etcdutl, a missing argument is an unset variable, and must not create a store.
+            [] if selection != Selection::default() || command != "restore" => {
+                Named::new(None, selection, line).map_err(|exit| Exit::bad_args(format!("{usage}: {}", exit.text)))
+            }
+            _ => Err(Exit::bad_args(usage)),
+        }
+    }
+
+    /// How a command that changes nothing reads backups.
+    pub fn options<'a>(&'a self, identities: &'a Identities) -> ReadOptions<'a> {
+        ReadOptions { identities, scratch: &self.scratch, check: HashCheck::IfPresent }
+    }
+
+    /// Opens the state, and prints its warnings and how it was chosen.
+    fn open(&self, options: ReadOptions<'_>) -> Result<Backup, Fault> {
+        let (mut backup, lines) = with_progress(|progress| self.source.open(&self.selection, &self.asker, options, progress))?;
+        print_warnings(&std::mem::take(&mut backup.warnings));
+        for line in lines {
+            eprintln_lossy!("{}", escape::text(&line));
+        }
+        Ok(backup)
+    }
+
+    /// Creates the data directory of `config`.
+    pub fn restore(&self, identities: &Identities, config: &Config, options: RestoreOptions) -> Result<Restored, Fault> {
+        let name = format!("\"{}\"", self.source);
+        if matches!(self.source, Source::Scheduled(_)) || self.selection.at.is_some() {
+            // The choice is printed before the store is written, which a line of progress would garble.
+            return restore_opened(&name, &|options| self.open(options), identities, config, options, &|_, _, _| {});
+        }
+        with_progress(|progress| {
+            let open = |options: ReadOptions<'_>| Ok(self.source.open(&self.selection, &self.asker, options, progress)?.0);
+            restore_opened(&name, &open, identities, config, options, progress)
+        })
+    }
+
+    /// Opens the state for a command that changes nothing, and runs `read`. An error of either step names the source.
+    pub fn inspect<T>(
+        &self,
+        identities: &Identities,
+        read: impl FnOnce(Backup, Progress<'_>) -> Result<T, Fault>,
+    ) -> Result<T, Exit> {
+        let result = self.open(self.options(identities)).and_then(|backup| with_progress(|progress| read(backup, progress)));
+        Ok(result.map_err(|fault| Fault::new(format!("cannot read snapshot \"{}\": {fault}", self.source)))?)
+    }
+}
+
+/// Parses a directory or URL. The default is the destination of this board's service.
+pub fn destination(place: Option<&str>, line: &CommandLine) -> Result<Destination, Exit> {
+    match place {
+        Some(place) => Ok(Destination::parse(place, &variables())?.or_nested()?),
+        None => Ok(service_backups(line)?.0),
+    }
+}
+
+/// Reads the files that the values of `--identity` name.
+pub fn read_identities(files: &[String]) -> Result<Identities, Exit> {
+    let paths: Vec<PathBuf> = files.iter().map(|file| lossless::path(file)).collect();
+    Ok(Identities::read(&paths)?)
+}
+
+/// Prints each warning on a line of stderr.
+pub fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        eprintln_lossy!("{}", wrap_for(std::io::stderr(), &format!("Warning: {}", escape::text(warning)), 2));
+    }
+}
+
+fn service_backups(line: &CommandLine) -> Result<(Destination, Asker), Exit> {
+    check_target(&given_endpoints(line))?;
+    let unknown = |why: &str| Exit::bad_args(format!("cannot find this board's backups ({why}). Name their directory or URL"));
+    if !rustix::process::geteuid().is_root() {
+        return Err(unknown("that needs sudo"));
+    }
+    let service = Service::inspect().map_err(|exit| unknown(&exit.to_string()))?;
+    Ok((readable_destination(&service), Asker::of(&service.config, &Ledger::load(&service.config.dirs().member))))
+}
+
+/// The variables of this process, of which a URL needs `AWS_*`.
+fn variables() -> Vec<(String, String)> {
+    let encode = |text: std::ffi::OsString| lossless::encode(text.as_encoded_bytes());
+    std::env::vars_os().map(|(name, value)| (encode(name), encode(value))).collect()
+}

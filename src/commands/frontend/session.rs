@@ -1,0 +1,249 @@
+//! The global flags, and the client and output that they configure.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::time::{Duration, Instant};
+
+use bramble_core::config::value::Form;
+use bramble_core::config::{Tls, TlsVersion, is_board_certificate, lossless};
+
+use super::flags::{CommandLine, Flag, flag, require_utf8, switch};
+use super::format::Printable;
+use super::output::{Format, Output};
+use super::{discovery, password};
+use crate::board::operation::Invocation;
+use crate::client::{Client, Credentials, Endpoint, Failure, Options, Unary, block_on};
+use crate::terminal::{Consent, Exit};
+
+/// The certificates of kubeadm's stacked etcd, on the node and in the pod.
+pub(crate) const KUBEADM_PKI: &str = "/etc/kubernetes/pki/etcd";
+/// etcdctl's default request size limit, in bytes.
+const DEFAULT_MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
+
+/// The global flags, which every command accepts.
+pub const FLAGS: &[Flag] = &[
+    flag(
+        "endpoints",
+        Form::List,
+        "127.0.0.1:2379",
+        "members to connect to, comma-separated: HOST:PORT, :PORT, or an http, https, unix or unixs URL",
+    ),
+    Flag {
+        short: Some('w'),
+        ..flag("write-out", Form::Text, "simple", "output format: simple, fields, json, table or protobuf")
+    },
+    switch("hex", "print keys, values and ids in hexadecimal"),
+    flag(
+        "command-timeout",
+        Form::Duration,
+        "5s",
+        "time limit for a request; long ones, such as defrag, have none unless this is set",
+    ),
+    flag("dial-timeout", Form::Duration, "2s", "time limit for connecting to one endpoint before trying the next"),
+    flag("keepalive-time", Form::Duration, "2s", "ping the server after this much idle time; values below 10s count as 10s"),
+    flag("keepalive-timeout", Form::Duration, "6s", "drop the connection if a ping gets no response within this time"),
+    flag("max-request-bytes", Form::Number, "0", "largest request to send, in bytes; 0 means 2 MiB"),
+    flag("max-recv-bytes", Form::Number, "0", "largest response to accept, in bytes; 0 means 2 GiB"),
+    flag("cacert", Form::Text, "", "PEM file with the CA certificates that verify the server"),
+    flag("cert", Form::Text, "", "PEM file with the client certificate; requires --key"),
+    flag("key", Form::Text, "", "PEM file with the private key of --cert"),
+    flag(
+        "insecure-transport",
+        Form::Bool,
+        "true",
+        "set to false to use TLS for endpoints without a scheme, even with no PEM files",
+    ),
+    switch("insecure-skip-tls-verify", "accept any server certificate; use only for testing"),
+    flag("user", Form::Text, "", "log in as NAME:PASSWORD, or as NAME with a password prompt"),
+    flag("password", Form::Text, "", "password for --user, which is then taken as the name only"),
+    flag("auth-jwt-token", Form::Text, "", "authenticate with this token instead of --user"),
+    switch("debug", "ignored; accepted for compatibility with etcdctl"),
+    flag("insecure-discovery", Form::Bool, "true", "set to false to use only the https endpoints of --discovery-srv"),
+    Flag { short: Some('d'), ..flag("discovery-srv", Form::Text, "", "domain whose DNS SRV records list the endpoints") },
+    flag("discovery-srv-name", Form::Text, "", "suffix of the SRV records' names"),
+];
+
+/// The client and output of one command.
+pub struct Session {
+    /// The client for `--endpoints`.
+    pub client: Client,
+    /// Buffered stdout.
+    pub out: Output,
+    /// The value of `--command-timeout`.
+    pub timeout: Duration,
+    /// Whether the user has set `--command-timeout`.
+    is_timeout_given: bool,
+}
+
+impl Session {
+    /// Creates a session from the global flags, and logs in if they name a user.
+    pub fn open(line: &CommandLine) -> Result<Session, Exit> {
+        check_key_is_readable(line)?;
+        let mut session = Session::new(line)?;
+        log_in(&mut session.client, session.timeout)?;
+        Ok(session)
+    }
+
+    /// Creates a session from the global flags without connecting.
+    pub fn new(line: &CommandLine) -> Result<Session, Exit> {
+        Ok(Session {
+            out: Output::new(line)?,
+            client: Client::new(options(line)?),
+            timeout: line.duration("command-timeout"),
+            is_timeout_given: line.is_given("command-timeout"),
+        })
+    }
+
+    /// The client's endpoints: those of `--discovery-srv`, or else of `--endpoints`.
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        self.client.options().endpoints.iter().map(|endpoint| endpoint.text.clone()).collect()
+    }
+
+    /// Creates a client with the same settings for other endpoints.
+    pub fn client_for(&self, endpoints: &[String]) -> Client {
+        let endpoints = endpoints.iter().map(|text| Endpoint::parse(text)).collect();
+        Client::new(Options { endpoints, ..self.client.options().clone() })
+    }
+
+    /// Sends a request and waits up to `--command-timeout` for the response.
+    pub fn call<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Exit> {
+        Ok(self.client.call_blocking(request, Some(self.timeout))?)
+    }
+
+    /// Sends a request whose duration grows with the store. The default `--command-timeout` only limits reaching the server.
+    pub fn call_long<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Failure> {
+        if self.is_timeout_given {
+            self.client.call_blocking(request, Some(self.timeout))
+        } else {
+            self.client.call_long(request, self.timeout)
+        }
+    }
+
+    /// Sends a request and waits indefinitely for the response.
+    pub fn call_without_timeout<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Exit> {
+        Ok(self.client.call_blocking(request, None)?)
+    }
+
+    /// Prints a response in the session's format and flushes it.
+    pub fn show(&mut self, response: &dyn Printable) -> Result<(), Exit> {
+        show(response, &mut self.out)
+    }
+}
+
+/// Fails with one line if the client's key is one of this machine's own, which only root can read.
+pub(crate) fn check_key_is_readable(line: &CommandLine) -> Result<(), Exit> {
+    let key = line.text("key");
+    let is_denied = || File::open(key).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    if (is_board_certificate(key) || key.starts_with(KUBEADM_PKI)) && is_denied() {
+        return Err(Exit::bad_args("only root can use this board's store: run the command with sudo"));
+    }
+    Ok(())
+}
+
+/// Runs a command that sends one request and prints the response.
+pub fn call_and_show<R: Unary<Reply: Printable>>(line: &CommandLine, request: &R) -> Result<(), Exit> {
+    let mut session = Session::open(line)?;
+    let response = session.call(request)?;
+    session.show(&response)
+}
+
+/// Logs in within `timeout`, if the client has a user name and a password. As in etcdctl, a failure
+/// has the exit code of a connection error, whatever the command.
+pub fn log_in(client: &mut Client, timeout: Duration) -> Result<(), Exit> {
+    if matches!(client.options().credentials, Credentials::User(..)) {
+        block_on(client.connection(Some(Instant::now() + timeout)))
+            .map_err(|failure| Exit::bad_connection(Exit::from(failure).text))?;
+    }
+    Ok(())
+}
+
+/// Prints a response in the format of `out`, and flushes it.
+pub fn show(response: &dyn Printable, out: &mut Output) -> Result<(), Exit> {
+    let format = out.format;
+    let unsupported = || format.unsupported();
+    match format {
+        Format::Simple => response.simple(out),
+        Format::Fields => response.fields(out).then_some(()).ok_or_else(unsupported)?,
+        Format::Json => out.line(response.json(out.hex)),
+        Format::Protobuf => out.bytes(&response.protobuf().ok_or_else(unsupported)?),
+        Format::Table => out.line(response.table().ok_or_else(unsupported)?),
+    }
+    out.flush()
+}
+
+/// Whether the user has said where to connect.
+pub(crate) fn names_endpoints(line: &CommandLine) -> bool {
+    line.is_given("endpoints") || !line.text("discovery-srv").is_empty()
+}
+
+/// The shared flags of the command `name`, which changes a board.
+pub(crate) fn invocation(name: &str, line: &CommandLine, consent: Consent) -> Result<Invocation, Exit> {
+    Format::require_simple(line, name)?;
+    Ok(Invocation { consent, endpoints: given_endpoints(line) })
+}
+
+/// The endpoints that a flag or a variable names.
+pub(crate) fn given_endpoints(line: &CommandLine) -> Vec<String> {
+    if line.is_given("endpoints") { line.list("endpoints") } else { Vec::new() }
+}
+
+fn options(line: &CommandLine) -> Result<Options, Exit> {
+    let size = |name: &str, default: usize| match line.number(name) {
+        0 => Ok(default),
+        bytes => usize::try_from(bytes).map_err(|_| Exit::bad_args(format!("--{name} is out of range: {bytes}"))),
+    };
+    Ok(Options {
+        endpoints: discovery::endpoints(line)?.iter().map(|text| Endpoint::parse(text)).collect(),
+        tls: tls(line, "")?,
+        always_tls: !line.is_on("insecure-transport"),
+        credentials: credentials(line.text("auth-jwt-token"), line.text("user"), line.text("password"))?,
+        dial_timeout: line.duration("dial-timeout"),
+        keepalive_time: line.duration("keepalive-time"),
+        keepalive_timeout: line.duration("keepalive-timeout"),
+        max_request_bytes: size("max-request-bytes", DEFAULT_MAX_REQUEST_BYTES)?,
+        max_answer_bytes: size("max-recv-bytes", i32::MAX as usize)?,
+    })
+}
+
+/// Builds the TLS settings from the flags `cacert`, `cert` and `key`, each with `prefix` before its name.
+pub fn tls(line: &CommandLine, prefix: &str) -> Result<Tls, Exit> {
+    let file = |name: &str| match line.text(name) {
+        "" if line.is_given(name) => Err(Exit::bad_args(format!("empty string is passed to --{name} option"))),
+        "" => Ok(None),
+        path => Ok(Some(lossless::path(path))),
+    };
+    let client_cert_file = file(&format!("{prefix}cert"))?;
+    let client_key_file = file(&format!("{prefix}key"))?;
+    if client_cert_file.is_some() != client_key_file.is_some() {
+        return Err(Exit::bad_args(format!("--{prefix}cert and --{prefix}key must be set together")));
+    }
+    // `auto_tls` disables verification, because such servers have self-signed certificates.
+    let auto_tls = line.is_on("insecure-skip-tls-verify");
+    let trusted_ca_file = file(&format!("{prefix}cacert"))?.filter(|_| !auto_tls);
+    Ok(Tls { trusted_ca_file, client_cert_file, client_key_file, auto_tls, min_version: TlsVersion::Tls12, ..Tls::default() })
+}
+
+/// Builds the credentials. A token takes precedence over a user name.
+pub fn credentials(token: &str, user: &str, password: &str) -> Result<Credentials, Exit> {
+    if !token.is_empty() {
+        require_utf8(token, "the token")?;
+        return Ok(Credentials::Token(token.to_owned()));
+    }
+    login(user, password, "Password: ")
+}
+
+/// Builds the credentials from the values of a user flag and a password flag. If neither holds a
+/// password, it asks for one with `prompt`.
+pub fn login(user: &str, password: &str, prompt: &str) -> Result<Credentials, Exit> {
+    let (name, password) = match user.split_once(':') {
+        _ if user.is_empty() => return Ok(Credentials::None),
+        _ if !password.is_empty() => (user, password.to_owned()),
+        Some((name, password)) => (name, password.to_owned()),
+        None => (user, password::ask(prompt).map_err(Exit::error)?),
+    };
+    require_utf8(name, "the user name")?;
+    require_utf8(&password, "the password")?;
+    // etcd's Go client then sends no token either, which leaves the certificate as the identity.
+    let is_incomplete = name.is_empty() || password.is_empty();
+    Ok(if is_incomplete { Credentials::None } else { Credentials::User(name.to_owned(), password) })
+}

@@ -1,0 +1,78 @@
+//! `registry deleted`: lists the objects that the cluster has lost, and that its key history or its backups still have.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bramble_core::backup::{At, format_time};
+use bramble_core::host::system_time;
+
+use super::args::Deleted;
+use super::decode::decode;
+use super::lifecycle::is_terminating;
+use super::names::{DEFINITIONS, NAMESPACES, Name};
+use super::past::{Backups, DEFAULT_SPAN, Generation, Past, Relation};
+use crate::frontend::flags::CommandLine;
+use crate::frontend::format::Listing;
+use crate::frontend::output::Output;
+use crate::frontend::saved_state::print_warnings;
+use crate::terminal::Exit;
+
+pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
+    let mut out = Output::new(line)?;
+    let view = args.view();
+    if view.selection.at.is_some() {
+        return Err(Exit::bad_args("registry deleted takes --since instead of --at"));
+    }
+    let since = args.since.unwrap_or(At::Time(system_time() - DEFAULT_SPAN));
+    let mut past = Past::new(&view, has_contents)?;
+    let mut server = view.present(line)?;
+    if let Some(server) = &mut server {
+        past.read_server(server)?;
+    }
+    // A new cluster is compared with the backups of its predecessor by the names of the objects.
+    let mut new_cluster = None;
+    let read = Backups::list(&view, line).and_then(|backups| {
+        if past.read_backups(&backups, Some(since), server.as_mut())? == Relation::OtherStore {
+            let mut saved = Past::new(&view, has_contents)?;
+            saved.read_backups(&backups, Some(since), None)?;
+            new_cluster = Some(std::mem::replace(&mut past, saved).versions);
+        }
+        Ok(())
+    });
+    view.tolerate_missing_backups(read)?;
+
+    let after = past.clock.last_before(since);
+    let present = new_cluster.as_ref().unwrap_or(&past.versions);
+    let mut vanished = BTreeMap::new();
+    for name in past.versions.names().filter(|name| view.namespace.is_empty() || name.belongs_to(&view.namespace)) {
+        if present.current(name).is_none()
+            && let Some(generation) = past.versions.generations(name).last()
+            && generation.gone_by.is_none_or(|gone_by| gone_by > after)
+            && let Some(intact_at) = last_intact_revision(&past, generation)
+        {
+            vanished.insert((Reverse(generation.gone_by.unwrap_or(i64::MAX)), name), intact_at);
+        }
+    }
+    past.values.check()?;
+    print_warnings(&past.describe_unseen(after));
+    if vanished.is_empty() {
+        eprintln_lossy!("No known object has vanished since {since}.");
+    }
+    let mut listing = Listing::new(&["gone by", "name", "restore at"]);
+    for ((Reverse(gone_by), name), intact_at) in vanished {
+        let time = past.clock.date(gone_by).unwrap_or_else(system_time);
+        listing.push(vec![format_time(time), name.to_string(), intact_at.to_string()]);
+    }
+    listing.show(&mut out)
+}
+
+/// Only these resources delete other objects before they go.
+fn has_contents(name: &Name) -> bool {
+    [NAMESPACES, DEFINITIONS].contains(&name.resource.as_str())
+}
+
+fn last_intact_revision(past: &Past<'_>, generation: Generation<'_>) -> Option<i64> {
+    let intact =
+        generation.puts.iter().rfind(|put| !decode(&past.values.get(put.value)).is_ok_and(|object| is_terminating(&object)));
+    intact.map(|put| put.until)
+}

@@ -1,0 +1,110 @@
+//! `registry diff` and `registry watch`: the objects that change, and their changed fields.
+
+use bramble_core::backup::Selection;
+use bramble_core::go::format_bytes;
+use bytes::Bytes;
+
+use super::View;
+use super::args::{Diff, Point, Watch};
+use super::changes::{Change, Changes, compare_states, sum_writes};
+use super::contents::difference;
+use super::names::Name;
+use super::replay::Until;
+use super::source::{Keys, Source, check_not_future};
+use crate::frontend::flags::CommandLine;
+use crate::frontend::format::Listing;
+use crate::frontend::output::{Format, Output};
+use crate::frontend::saved_state::Named;
+use crate::terminal::Exit;
+
+/// The number of objects whose values are read at once. Each value can take a megabyte.
+const VALUE_BATCH: usize = 16;
+
+/// `registry diff FROM [TO]`: shows the changes after `FROM`, up to and including `TO`.
+pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
+    let mut out = Output::new(line)?;
+    let view = args.view();
+    let with_values = args.values && out.format == Format::Simple;
+    let (mut old, from) = open(Some(&args.from), &view, line)?;
+    let mut new = None;
+    let changes = if let (Point::Revision(_), None | Some(Point::Revision(_))) = (&args.from, &args.to) {
+        let current = old.revision(&view.path)?;
+        let to = if let Some(Point::Revision(to)) = args.to { to } else { current };
+        check_not_future(to, current)?;
+        sum_writes(&mut old, &view, from, to, with_values)?
+    } else {
+        let (source, to) = open(args.to.as_ref(), &view, line)?;
+        compare_states([(&mut old, from), (new.insert(source), to)], &view)?
+    };
+    if with_values { print_values(changes, old, new, &view, &mut out) } else { print_summary(changes, &mut out) }
+}
+
+/// Opens one side of a comparison, and returns its revision (0: the latest).
+fn open(point: Option<&Point>, view: &View, line: &CommandLine) -> Result<(Source, i64), Exit> {
+    Ok(match point {
+        Some(Point::Backup(place)) => {
+            (Source::of_backup(&Named::new(Some(place), Selection::default(), line)?, view.identities()?)?, 0)
+        }
+        // To a range request, 0 would mean the latest revision. Revision 1 is the empty store.
+        Some(Point::Revision(revision)) => (view.open_source(line)?, (*revision).max(1)),
+        None => (view.open_source(line)?, 0),
+    })
+}
+
+fn print_summary(changes: Changes<'_>, out: &mut Output) -> Result<(), Exit> {
+    let mut listing = Listing::new(&["change", "name", "writes", "bytes"]);
+    for (name, change) in changes {
+        listing.push(vec![change.kind().to_owned(), name.to_string(), change.writes.to_string(), change.bytes.to_string()]);
+    }
+    listing.show(out)
+}
+
+/// Prints the changed fields. Without `new`, the store `old` holds the new values too.
+fn print_values(
+    mut changes: Changes<'_>,
+    mut old: Source,
+    mut new: Option<Source>,
+    view: &View,
+    out: &mut Output,
+) -> Result<(), Exit> {
+    loop {
+        let batch: Vec<_> = changes.by_ref().take(VALUE_BATCH).collect();
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let before = load_side(&mut old, &batch, 0)?;
+        let after = load_side(new.as_mut().unwrap_or(&mut old), &batch, 1)?;
+        for (((name, change), before), after) in batch.iter().zip(before).zip(after) {
+            out.escaped_line(format!("{} {name}", change.kind()));
+            print_difference(name, [before.as_deref(), after.as_deref()], view, out)?;
+        }
+    }
+}
+
+/// Reads the old (0) or the new (1) value of each change.
+fn load_side(source: &mut Source, batch: &[(Name, Change)], side: usize) -> Result<Vec<Option<Bytes>>, Exit> {
+    let handles = batch.iter().map(|(_, change)| change.values[side].as_ref());
+    let mut values = source.load(handles.clone().flatten())?.into_iter();
+    Ok(handles.map(|handle| handle.and_then(|_| values.next())).collect())
+}
+
+fn print_difference(name: &Name, values: [Option<&[u8]>; 2], view: &View, out: &mut Output) -> Result<(), Exit> {
+    difference(name, values, view.show_secrets, &mut |sign, field| out.escaped_line(format!("  {sign} {field}")));
+    out.flush()
+}
+
+/// `registry watch [RESOURCE]`: prints writes as they happen.
+pub fn watch(args: &Watch, line: &CommandLine) -> Result<(), Exit> {
+    let mut out = Output::new(line)?;
+    let mut view = args.view();
+    let mut source = view.open(line, args.resource.as_deref())?;
+    source.replay(&Keys::under(&view.path), 0, Until::Never, args.values, &mut |write| {
+        let Some(name) = view.name(&write.kv.key) else { return Ok(()) };
+        let kv = write.kv;
+        let mut change = Change::default();
+        change.add(kv.version, kv.value.len() as u64);
+        out.escaped_line(format!("{} {} {name} {}", kv.mod_revision, change.kind(), format_bytes(change.bytes)));
+        let values = [write.previous.as_deref(), (kv.version > 0).then_some(&kv.value[..])];
+        print_difference(&name, if args.values { values } else { [None, None] }, &view, &mut out)
+    })
+}

@@ -1,0 +1,52 @@
+//! Finds the chains of backups that lead up to the running cluster.
+
+use std::time::Duration;
+
+use bramble_core::backup::{self, Answer, At, Course, Selection, Timeline};
+use bramble_core::host::system_time;
+
+use super::super::View;
+use crate::frontend::flags::CommandLine;
+use crate::frontend::saved_state::{Named, print_warnings};
+use crate::terminal::Exit;
+
+/// The scheduled backups that a command's flags name.
+pub struct Backups {
+    pub named: Named,
+    pub timeline: Timeline,
+}
+
+impl Backups {
+    /// Ignores `--at`.
+    pub fn list(view: &View, line: &CommandLine) -> Result<Backups, Exit> {
+        let named = Named::new(view.backup.as_deref(), Selection { at: None, ..view.selection.clone() }, line)?;
+        let backup::Source::Scheduled(destination) = &named.source else {
+            return Err(Exit::bad_args(
+                "this command needs a directory or URL with scheduled backups. For a file, use `registry diff FILE`",
+            ));
+        };
+        let timeline = Timeline::list(destination, named.selection.member.as_deref(), view.identities()?)?;
+        Ok(Backups { named, timeline })
+    }
+
+    /// The chains of all members of the running cluster.
+    pub fn course(&self) -> Result<Course<'_>, Exit> {
+        let Backups { named, timeline } = self;
+        let now = Selection { at: Some(At::Time(system_time() + Duration::from_secs(2))), ..named.selection.clone() };
+        let running =
+            timeline.choose_or_refuse(&named.selection, &named.asker).or_else(|_| timeline.choose_or_refuse(&now, &named.asker));
+        let running = running.map_err(|fault| Exit::error(format!("cannot read {}: {fault}", timeline.destination)))?;
+        Ok(Course::to(&running, &named.selection, &timeline.kinship()))
+    }
+
+    /// The revision of the last saved state of `course` before `at`, or 0.
+    pub fn revision_before(&self, course: &Course<'_>, at: At) -> i64 {
+        let starts = course.histories.iter().filter_map(|history| {
+            let then = Selection { member: Some(history.member().to_owned()), history: Some(history.number()), at: Some(at) };
+            if let Answer::Chosen(start) = self.timeline.choose(&then, &self.named.asker) { Some(start) } else { None }
+        });
+        let Some(start) = starts.max_by_key(|start| start.end().revision) else { return 0 };
+        print_warnings(&start.warnings);
+        start.end().revision
+    }
+}

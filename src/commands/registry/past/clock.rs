@@ -1,0 +1,64 @@
+//! Dates revisions. The store records no times, but the names of backups do, and so do the Leases of the control plane.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use bramble_core::backup::At;
+
+use super::super::decode::decode;
+use super::super::fields::time;
+use super::super::names::Name;
+
+/// One command deletes its objects without a pause of this length.
+const MIN_PAUSE: Duration = Duration::from_secs(3);
+
+/// The times at which some revisions were the latest.
+#[derive(Clone, Default)]
+pub struct Clock(BTreeMap<i64, SystemTime>);
+
+impl Clock {
+    pub fn add(&mut self, revision: i64, time: SystemTime) {
+        let known = self.0.entry(revision).or_insert(time);
+        *known = time.min(*known);
+    }
+
+    /// Adds the time in a write, if it has one. These Leases are renewed every 10 and every 2 seconds.
+    pub fn add_write(&mut self, name: &Name, revision: i64, value: &[u8]) {
+        let is_system_lease = name.resource == "leases" && name.namespace == "kube-system";
+        if is_system_lease
+            && (name.name.starts_with("apiserver-") || name.name == "kube-controller-manager")
+            && let Some(renewed) = decode(value).ok().and_then(|lease| time(&lease["spec"]["renewTime"]))
+        {
+            self.add(revision, renewed);
+        }
+    }
+
+    /// The time by which `revision` had been written. `None` if it follows every dated one.
+    pub fn date(&self, revision: i64) -> Option<SystemTime> {
+        self.0.range(revision..).next().map(|(_, time)| *time)
+    }
+
+    /// The last revision that is known to precede `at`, or 0.
+    pub fn last_before(&self, at: At) -> i64 {
+        match at {
+            At::Revision(revision) => revision,
+            // A board can boot with an old time, so a date counts only if no earlier revision has a later one.
+            At::Time(limit) => self.0.iter().take_while(|(_, time)| **time <= limit).last().map_or(0, |(revision, _)| *revision),
+        }
+    }
+
+    /// The highest revision that the store may have had by `at`.
+    pub fn highest_by(&self, at: At) -> i64 {
+        match at {
+            At::Revision(revision) => revision,
+            At::Time(limit) => self.0.iter().find(|(_, time)| **time > limit).map_or(i64::MAX, |(revision, _)| *revision),
+        }
+    }
+
+    /// Whether some seconds are known to have passed after revision `first`, and before revision `last`.
+    pub fn has_pause(&self, first: i64, last: i64) -> bool {
+        let mut times = self.0.range(first..last.max(first)).map(|(_, time)| *time);
+        let Some((start, end)) = times.next().zip(times.next_back()) else { return false };
+        end.duration_since(start).unwrap_or_else(|backwards| backwards.duration()) >= MIN_PAUSE
+    }
+}

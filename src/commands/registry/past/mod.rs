@@ -1,0 +1,213 @@
+//! Everything that is still known about the objects: the server's key history, merged with the backups of all members.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`backups`] | Find the chains of the running cluster |
+//! | [`versions`] | Merge the writes of each object |
+//! | [`values`] | Keep their values |
+//! | [`clock`] | Date revisions |
+
+mod backups;
+mod clock;
+mod values;
+mod versions;
+
+use std::time::Duration;
+
+use bramble_core::backup::{At, Chain, OpenError, Origin, format_time};
+use bramble_core::error::Fault;
+use bramble_core::host::crc32c::crc32c;
+use bramble_core::host::system_time;
+
+use super::View;
+use super::decode::decode;
+use super::fields::text;
+use super::names::{NAMESPACES, Name, system_namespace};
+use super::replay::Until;
+use super::source::{Keys, Source, Write};
+use crate::frontend::saved_state::print_warnings;
+use crate::terminal::Exit;
+use crate::terminal::progress::with_progress;
+pub use backups::Backups;
+pub use clock::Clock;
+use values::Values;
+use versions::Successor;
+pub use versions::{Generation, Version, Versions};
+
+/// How far a list of deletions looks back by default.
+pub const DEFAULT_SPAN: Duration = Duration::from_hours(24);
+
+/// The known states of a store.
+pub struct Past<'v> {
+    pub view: &'v View,
+    pub versions: Versions,
+    pub values: Values,
+    pub clock: Clock,
+    /// Selects the objects whose values are needed. The others get empty ones.
+    needs_value: fn(&Name) -> bool,
+    /// The revision up to which the server has been read, or 0.
+    server_revision: i64,
+    /// The UID of the [`system_namespace`] in the first source that has it.
+    cluster_uid: Option<String>,
+    /// Two sources disagree about that, or about a write.
+    has_conflict: bool,
+}
+
+/// Whether backups belong to the server's store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Relation {
+    SameStore,
+    OtherStore,
+}
+
+impl<'v> Past<'v> {
+    pub fn new(view: &'v View, needs_value: fn(&Name) -> bool) -> Result<Past<'v>, Exit> {
+        Ok(Past {
+            view,
+            versions: Versions::default(),
+            values: Values::new()?,
+            clock: Clock::default(),
+            needs_value,
+            server_revision: 0,
+            cluster_uid: None,
+            has_conflict: false,
+        })
+    }
+
+    /// Adds the server's key history, or its writes since the last call.
+    pub fn read_server(&mut self, server: &mut Source) -> Result<(), Exit> {
+        let keys = Keys::under(&self.view.path).of_large_values();
+        let known = self.server_revision;
+        let last = server.revision(&self.view.path)?;
+        if last < known {
+            return Err(Exit::error("the store has gone back to an earlier revision: run the command again"));
+        }
+        let continues = known > 0 && !server.is_compacted(&self.view.path, known)?;
+        let first = if continues {
+            self.versions.continue_from(known);
+            if last > known {
+                server.replay(&keys, known + 1, Until::Revision(last), false, &mut |write| self.add_write(&write))?;
+            }
+            known
+        } else {
+            server.history(&keys, last, &mut |write| self.add_write(&write))?
+        };
+        self.versions.end_pass(&[first..=last]);
+        self.clock.add(last, system_time());
+        self.server_revision = last;
+        Ok(())
+    }
+
+    /// Adds the backups from `since` on, and then the server's latest writes. Nothing changes if that fails, or if the backups are
+    /// another store's.
+    pub fn read_backups(&mut self, backups: &Backups, since: Option<At>, server: Option<&mut Source>) -> Result<Relation, Exit> {
+        let end = self.values.end();
+        let before = (self.versions.clone(), self.clock.clone(), self.server_revision);
+        let result = self.add_chains(backups, since).and_then(|()| match server {
+            Some(server) => self.read_server(server).map(|()| self.relation()),
+            None => Ok(Relation::SameStore),
+        });
+        if result != Ok(Relation::SameStore) {
+            (self.versions, self.clock, self.server_revision) = before;
+            self.values.truncate(end);
+        }
+        result
+    }
+
+    /// One clause for each span after revision `after` of which nothing is known.
+    pub fn describe_unseen(&self, after: i64) -> Vec<String> {
+        let date = |revision| self.clock.date(revision).map_or("an unknown time".into(), format_time);
+        let mut clauses = Vec::new();
+        let start = self.versions.start();
+        if start > after.max(1) {
+            clauses.push(format!("the known changes reach back only to {} (revision {start})", date(start)));
+        }
+        clauses.extend(self.versions.gaps().filter(|(_, next)| *next > after).map(|(last, next)| {
+            format!(
+                "no backup log has the changes from {} to {} (revisions {last} to {next}), so objects from that time may \
+                 be missing or outdated",
+                date(last),
+                date(next)
+            )
+        }));
+        clauses
+    }
+
+    fn relation(&self) -> Relation {
+        let lacks_cluster = self.cluster_uid.is_some() && self.versions.current(&system_namespace()).is_none();
+        let is_ahead = self.versions.end() > self.server_revision;
+        if self.has_conflict || lacks_cluster || is_ahead { Relation::OtherStore } else { Relation::SameStore }
+    }
+
+    fn add_chains(&mut self, backups: &Backups, since: Option<At>) -> Result<(), Exit> {
+        let course = backups.course()?;
+        let after = since.map_or(0, |since| backups.revision_before(&course, since));
+        let mut has_read_one = false;
+        for chain in course.chains.iter().filter(|chain| chain.highest_revision() >= after) {
+            // Even a backup that adds nothing shows whether it is of this store.
+            if has_read_one && self.versions.covers(chain.full.revision.max(after), chain.highest_revision()) {
+                continue;
+            }
+            match self.add_chain(chain, backups) {
+                Ok(()) => has_read_one = true,
+                Err(OpenError::Unusable(fault)) => print_warnings(&[fault.to_string()]),
+                Err(error) => return Err(error.into_fault().into()),
+            }
+        }
+        if has_read_one { Ok(()) } else { Err(Exit::error(format!("no backup in {} is usable", backups.timeline.destination))) }
+    }
+
+    fn add_chain(&mut self, chain: &Chain, backups: &Backups) -> Result<(), OpenError> {
+        let options = backups.named.options(self.view.identities().expect("listing the backups has read them"));
+        let mut scanned = with_progress(|progress| {
+            chain.scan(&backups.timeline.destination, options, progress, &mut |revision, row, is_current| {
+                let successor = if is_current { Successor::Known } else { Successor::Unknown };
+                self.add(row.key, revision.main, row.create_revision, row.value, successor)
+            })
+        })?;
+        print_warnings(&scanned.warnings);
+        // The revisions that a restore has skipped hide no write.
+        if let Some(Origin::Restored { from, to }) = chain.lineage.as_ref().map(|lineage| &lineage.origin)
+            && scanned.spans[0].contains(to)
+        {
+            scanned.spans[0] = *from.min(scanned.spans[0].start())..=*scanned.spans[0].end();
+        }
+        self.versions.end_pass(&scanned.spans);
+        for state in chain.states() {
+            if let Some(time) = state.time {
+                self.clock.add(state.revision, time);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_write(&mut self, Write { kv, .. }: &Write) -> Result<(), Exit> {
+        Ok(self.add(&kv.key, kv.mod_revision, kv.create_revision, &kv.value, Successor::Known)?)
+    }
+
+    fn add(&mut self, key: &[u8], revision: i64, created: i64, value: &[u8], successor: Successor) -> Result<(), Fault> {
+        let Some(name) = Name::parse(key, &self.view.prefix) else { return Ok(()) };
+        self.clock.add_write(&name, revision, value);
+        // Several keys can have the same name, but Kubernetes reads only one of them.
+        if name.is_ephemeral() || name.key(&self.view.prefix).as_bytes() != key {
+            return Ok(());
+        }
+        if name.resource == NAMESPACES
+            && name == system_namespace()
+            && let Ok(namespace) = decode(value)
+        {
+            let uid = text(&namespace["metadata"]["uid"]);
+            self.has_conflict |= self.cluster_uid.get_or_insert_with(|| uid.to_owned()) != uid;
+        }
+        let value = if (self.needs_value)(&name) { value } else { &[] };
+        let slot = match self.versions.written_at(&name, revision) {
+            Some(known) => {
+                self.has_conflict |= known.value.checksum != crc32c(value);
+                known.value
+            }
+            None => self.values.push(value)?,
+        };
+        self.versions.add(name, revision, created, slot, successor);
+        Ok(())
+    }
+}

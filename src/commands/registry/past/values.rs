@@ -1,0 +1,83 @@
+//! Keeps values in an unnamed file, where they take no memory and no compaction reaches them.
+
+use std::cell::OnceCell;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use bramble_core::backup::{scratch_dir, scratch_file};
+use bramble_core::error::Fault;
+use bramble_core::host::crc32c::crc32c;
+
+/// A file beyond this size leaves as much space free, because the store may be on the same disk.
+const RESERVED_BYTES: u64 = 64 << 20;
+
+/// The place of a value. The default is the empty value.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Slot {
+    offset: u64,
+    pub bytes: u32,
+    pub checksum: u32,
+}
+
+/// The file.
+pub struct Values {
+    dir: PathBuf,
+    file: File,
+    length: u64,
+    read_error: OnceCell<io::Error>,
+}
+
+impl Values {
+    pub fn new() -> Result<Values, Fault> {
+        let dir = scratch_dir(Path::new(""));
+        let file = scratch_file(&dir).map_err(|error| unusable(&dir, &error))?;
+        Ok(Values { dir, file, length: 0, read_error: OnceCell::new() })
+    }
+
+    pub fn push(&mut self, value: &[u8]) -> Result<Slot, Fault> {
+        let is_nearly_full =
+            || rustix::fs::fstatvfs(&self.file).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < RESERVED_BYTES);
+        if self.length > RESERVED_BYTES && is_nearly_full() {
+            return Err(unusable(&self.dir, &io::ErrorKind::StorageFull.into()));
+        }
+        let slot = Slot { offset: self.length, bytes: value.len() as u32, checksum: crc32c(value) };
+        self.file.write_all_at(value, slot.offset).map_err(|error| unusable(&self.dir, &error))?;
+        self.length += u64::from(slot.bytes);
+        Ok(slot)
+    }
+
+    /// The position for a later [`Values::truncate`].
+    pub fn end(&self) -> u64 {
+        self.length
+    }
+
+    /// Frees the values from `end` on.
+    pub fn truncate(&mut self, end: u64) {
+        self.length = end;
+        // Otherwise the space is freed when the command ends.
+        _ = self.file.set_len(end);
+    }
+
+    /// Returns an empty value after an error, which [`Values::check`] reports.
+    pub fn get(&self, slot: Slot) -> Vec<u8> {
+        let mut value = vec![0; slot.bytes as usize];
+        let error = match self.file.read_exact_at(&mut value, slot.offset) {
+            Ok(()) if crc32c(&value) == slot.checksum => return value,
+            Ok(()) => io::Error::other("it is corrupt"),
+            Err(error) => error,
+        };
+        _ = self.read_error.set(error);
+        Vec::new()
+    }
+
+    /// Fails if any read has failed. A command calls this before it acts on what it has read.
+    pub fn check(&self) -> Result<(), Fault> {
+        self.read_error.get().map_or(Ok(()), |error| Err(unusable(&self.dir, error)))
+    }
+}
+
+fn unusable(dir: &Path, error: &io::Error) -> Fault {
+    Fault::new(format!("cannot use a temporary file in {}: {error}. Set TMPDIR to another directory", dir.display()))
+}

@@ -1,0 +1,280 @@
+//! Decides whether one object can return, in which form, and what it needs. This takes the place of the API server's checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bramble_core::backup::format_time;
+use bramble_core::escape::shell_argument;
+use serde_json::{Value, json};
+
+use super::super::decode::{drop_unknown_fields, encryption_provider};
+use super::super::export::{is_managed, remove, set, unbind_claim};
+use super::super::fields::{items, text};
+use super::super::lifecycle::{has_finished, is_reclaimed, is_terminating};
+use super::super::names::{self, CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
+use super::super::past::Version;
+use super::super::render::compact;
+use super::addresses::{self, Address};
+use super::cluster::{Cluster, uid};
+use super::deletions::{Deletion, records_beside, runs_once};
+use super::formats::{CustomTypes, Formats};
+
+/// The length of a UUID without its last group.
+const UID_STEM: usize = 24;
+const UNFINISHED: &str = "the work would start again from the beginning";
+
+/// The reason why an object is left out.
+pub type Refusal = String;
+
+/// How an object depends on another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// Its namespace, its definition or its volume. That comes first, and must not change meanwhile.
+    Foundation,
+    /// That comes first, or the garbage collector deletes the object.
+    Owner,
+    /// The Service of a webhook or an API, or a claim that a StatefulSet would replace with an empty one. It must not be left out.
+    Companion,
+}
+
+/// An object that can return if all that it needs exists.
+pub struct Candidate<'c> {
+    pub put: &'c Version,
+    /// The value to write instead of the stored one.
+    pub edited: Option<Vec<u8>>,
+    pub needs: Vec<(&'c Name, Need)>,
+    pub addresses: Vec<Address>,
+    /// It cannot be decrypted, so its owners are unknown.
+    pub is_opaque: bool,
+}
+
+/// Checks the objects of one mistake.
+pub struct Admission<'a, 'c> {
+    cluster: &'c Cluster<'c>,
+    /// The absent objects of the mistake.
+    wanted: &'a BTreeMap<&'c Name, &'a Deletion<'c>>,
+    /// The objects of the mistake that have returned already.
+    returned: BTreeSet<&'c Name>,
+    resources: Vec<&'c str>,
+    /// The Service that has each address, or is about to get it.
+    holders: BTreeMap<Address, &'c Name>,
+    formats: Formats,
+    custom_types: BTreeMap<&'c Name, CustomTypes>,
+    /// The owners so far, by UID.
+    owners: BTreeMap<String, &'c Name>,
+}
+
+impl<'a, 'c> Admission<'a, 'c> {
+    pub fn new(cluster: &'c Cluster<'c>, wanted: &'a BTreeMap<&'c Name, &'a Deletion<'c>>, returned: BTreeSet<&'c Name>) -> Self {
+        let mut holders = BTreeMap::new();
+        for (name, put) in cluster.past.versions.existing("services") {
+            holders.extend(addresses::of_service(&cluster.object(name, put)).into_iter().map(|address| (address, name)));
+        }
+        let mut resources = Vec::from_iter(cluster.past.versions.names().map(|name| name.resource.as_str()));
+        resources.dedup();
+        Admission {
+            cluster,
+            wanted,
+            returned,
+            resources,
+            holders,
+            formats: Formats::default(),
+            custom_types: BTreeMap::new(),
+            owners: BTreeMap::new(),
+        }
+    }
+
+    pub fn admit(&mut self, deletion: &Deletion<'c>) -> Result<Candidate<'c>, Refusal> {
+        let name = deletion.name;
+        let put = deletion.intact.ok_or("no value from before the deletion is left")?;
+        let bytes = self.cluster.bytes(put);
+        let object = self.cluster.object(name, put);
+        self.formats.check(self.cluster, name, &bytes, &object)?;
+        self.check_release(deletion)?;
+        let mut candidate = Candidate {
+            put,
+            edited: None,
+            needs: self.needs(name, &object)?,
+            addresses: Vec::new(),
+            is_opaque: object.is_null(),
+        };
+        let edited = match name.resource.as_str() {
+            "jobs" if !has_finished(name, &object) => return Err(UNFINISHED.to_owned()),
+            "pods" if runs_once(&object) => return Err(UNFINISHED.to_owned()),
+            "resourceclaims" if object["status"]["allocation"].is_object() => return Err("the device may be in use".to_owned()),
+            VOLUMES if is_reclaimed(&object) => return Err("the files would be deleted with the claim".to_owned()),
+            "pods" => Some(as_new_pod(object, deletion.begun_by)),
+            "cronjobs" if !deletion.is_exact() => self.with_missed_runs(object, deletion),
+            CLAIMS => self.bind(object, &mut candidate.needs)?,
+            "services" => {
+                candidate.addresses = self.reserve(name, &object)?;
+                None
+            }
+            _ => None,
+        };
+        candidate.edited = edited.map(|object| encode(object, &bytes)).transpose()?;
+        Ok(candidate)
+    }
+
+    /// Old records would pass for the history of a release that has been installed again.
+    fn check_release(&self, deletion: &Deletion<'c>) -> Result<(), Refusal> {
+        let is_new = |record: &Name| {
+            let current = self.cluster.past.versions.current(record);
+            current.is_some_and(|put| put.created > deletion.intact_at()) && !self.returned.contains(record)
+        };
+        if records_beside(self.cluster, deletion.name).iter().any(|(record, _)| is_new(record)) {
+            return Err("Helm has installed the release again".to_owned());
+        }
+        Ok(())
+    }
+
+    fn needs(&mut self, name: &Name, object: &Value) -> Result<Vec<(&'c Name, Need)>, Refusal> {
+        let mut needs = Vec::new();
+        if !name.namespace.is_empty() {
+            needs.push((self.known(&Name::cluster_wide(NAMESPACES, &name.namespace))?, Need::Foundation));
+        }
+        if let Some(definition) = name.definition() {
+            let definition = self.known(&definition)?;
+            if !self.custom_types.contains_key(definition) {
+                let types = CustomTypes::of(&self.future(definition).ok_or_else(|| is_gone(definition))?);
+                self.custom_types.insert(definition, types);
+            }
+            self.custom_types[definition].check(name, object)?;
+            needs.push((definition, Need::Foundation));
+        }
+        for reference in items(&object["metadata"]["ownerReferences"]) {
+            let missing =
+                || format!("the owner, {} {}, is gone or was created again", text(&reference["kind"]), text(&reference["name"]));
+            needs.push((self.owner(name, reference).ok_or_else(missing)?, Need::Owner));
+        }
+        for service in backends(name, object).into_iter().filter(|service| service.is_object()) {
+            needs.push((
+                self.known(&Name::new("services", text(&service["namespace"]), text(&service["name"])))?,
+                Need::Companion,
+            ));
+        }
+        for template in items(&object["spec"]["volumeClaimTemplates"]) {
+            let stem = Name::new(CLAIMS, &name.namespace, &format!("{}-{}-", text(&template["metadata"]["name"]), name.name));
+            let is_own = |claim: &&Name| claim.namespace == stem.namespace && claim.name.starts_with(&stem.name);
+            let claims = self.cluster.past.versions.names_from(stem.clone()).take_while(is_own);
+            needs.extend(claims.filter(|claim| self.wanted.contains_key(claim)).map(|claim| (claim, Need::Companion)));
+        }
+        Ok(needs)
+    }
+
+    fn known(&self, name: &Name) -> Result<&'c Name, Refusal> {
+        self.cluster.past.versions.generations(name).next().map(|generation| generation.name).ok_or_else(|| is_gone(name))
+    }
+
+    /// The object as it will be after the undo, unless it is left out.
+    fn future(&self, name: &Name) -> Option<Value> {
+        self.cluster.current(name).or_else(|| Some(self.cluster.object(name, self.wanted.get(name)?.intact?)))
+    }
+
+    /// A reference has the owner's kind, but neither its resource nor its scope.
+    fn owner(&mut self, dependent: &Name, reference: &Value) -> Option<&'c Name> {
+        let wanted_uid = text(&reference["uid"]);
+        if let Some(owner) = self.owners.get(wanted_uid) {
+            return Some(owner);
+        }
+        let is_owner = |name: &Name| match self.future(name) {
+            Some(Value::Null) => names::built_in(&text(&reference["kind"]).to_lowercase()) == Some(&name.resource),
+            object => object.is_some_and(|object| uid(&object) == wanted_uid),
+        };
+        let scopes = [dependent.namespace.as_str(), ""];
+        let mut names =
+            self.resources.iter().flat_map(|resource| scopes.map(|scope| Name::new(resource, scope, text(&reference["name"]))));
+        let owner = self.known(&names.find(is_owner)?).ok()?;
+        self.owners.insert(wanted_uid.to_owned(), owner);
+        Some(owner)
+    }
+
+    /// Returns the claim without its volume, if that has lost its files. A retained volume still has the claim's UID, and binds again.
+    fn bind(&self, mut claim: Value, needs: &mut Vec<(&'c Name, Need)>) -> Result<Option<Value>, Refusal> {
+        let Some(name) = volume_of(&claim) else { return Ok(None) };
+        let Some(volume) = self.future(&name) else {
+            unbind_claim(&mut claim);
+            return Ok(Some(claim));
+        };
+        let holder = &volume["spec"]["claimRef"];
+        let differs = |field: &&str| {
+            holder[field].is_string() && claim["metadata"][field].is_string() && holder[field] != claim["metadata"][field]
+        };
+        if ["namespace", "name", "uid"].iter().any(differs) {
+            return Err(format!("{name} belongs to another claim now"));
+        }
+        if is_reclaimed(&volume) && holder["uid"].is_string() || is_terminating(&volume) {
+            return Err(format!("{name} is about to be deleted with its files. {}, and repeat this", advice_to_retain(&name)));
+        }
+        needs.push((self.known(&name)?, Need::Foundation));
+        Ok(None)
+    }
+
+    fn reserve(&mut self, name: &'c Name, service: &Value) -> Result<Vec<Address>, Refusal> {
+        let addresses = addresses::of_service(service);
+        for address in &addresses {
+            if let Some(holder) = self.holders.get(address) {
+                return Err(format!("the {address} belongs to {holder} now"));
+            }
+            let record = address.record().and_then(|record| self.cluster.current(&record));
+            let parent = record.as_ref().map(|record| &record["spec"]["parentRef"]);
+            if parent.is_some_and(|parent| parent["namespace"] != name.namespace || parent["name"] != name.name) {
+                return Err(format!("the {address} is allocated again"));
+            }
+        }
+        self.holders.extend(addresses.iter().map(|address| (address.clone(), name)));
+        Ok(addresses)
+    }
+
+    /// An outdated CronJob would repeat the last run before its deletion.
+    fn with_missed_runs(&self, mut job: Value, deletion: &Deletion<'_>) -> Option<Value> {
+        let time = self.cluster.past.clock.date(deletion.begun_by)?;
+        set(job.get_mut("status")?, "lastScheduleTime", &format_time(time));
+        Some(job)
+    }
+}
+
+pub fn is_gone(name: &Name) -> Refusal {
+    format!("{name} is gone")
+}
+
+pub fn volume_of(claim: &Value) -> Option<Name> {
+    claim["spec"]["volumeName"].as_str().map(|name| Name::cluster_wide(VOLUMES, name))
+}
+
+/// A sentence, without its full stop, for a volume whose files may still exist.
+pub fn advice_to_retain(volume: &Name) -> String {
+    let patch = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
+    format!("To keep what is left, run `kubectl patch pv {} -p '{patch}'` now", shell_argument(&volume.name))
+}
+
+/// The references to the Services that the API server calls on behalf of `object`.
+fn backends<'o>(name: &Name, object: &'o Value) -> Vec<&'o Value> {
+    match name.resource.as_str() {
+        "apiservices" => vec![&object["spec"]["service"]],
+        DEFINITIONS => vec![&object["spec"]["conversion"]["webhook"]["clientConfig"]["service"]],
+        "mutatingwebhookconfigurations" | "validatingwebhookconfigurations" => {
+            items(&object["webhooks"]).iter().map(|webhook| &webhook["clientConfig"]["service"]).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// A kubelet remembers the UID of a Pod that has ended, and another Pod may have its address and its place on the node.
+fn as_new_pod(mut pod: Value, deleted_at: i64) -> Value {
+    let new_uid = format!("{}{deleted_at:012x}", uid(&pod).get(..UID_STEM).unwrap_or_default());
+    set(&mut pod["metadata"], "uid", &new_uid);
+    if !is_managed(&pod["metadata"]["managedFields"], "nodeName") {
+        remove(&mut pod, "/spec/nodeName");
+    }
+    remove(&mut pod, "/spec/ephemeralContainers");
+    pod["status"] = json!({"phase": "Pending", "qosClass": pod["status"]["qosClass"]});
+    pod
+}
+
+/// Encodes a built-in object in place of the `stored` value. The API server reads JSON wherever it writes protobuf.
+pub fn encode(mut object: Value, stored: &[u8]) -> Result<Vec<u8>, Refusal> {
+    if encryption_provider(stored).is_some() || drop_unknown_fields(&mut object) > 0 {
+        return Err("the value needs a change, but is encrypted or has fields that this release does not know".to_owned());
+    }
+    Ok(compact(&object).into_bytes())
+}

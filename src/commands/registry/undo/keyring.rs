@@ -1,0 +1,175 @@
+//! Reads kube-apiserver's `EncryptionConfiguration`, and decrypts values as the API server would.
+
+use aes::cipher::array::Array;
+use aes::cipher::{BlockModeDecrypt, KeyIvInit, StreamCipher};
+use aes::{Aes128Dec, Aes192Dec, Aes256Dec};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bramble_core::config::yaml::{self, Node};
+use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use salsa20::XSalsa20;
+use serde_json::{Map, Value};
+
+use super::super::fields::{items, text};
+use super::super::names;
+
+/// The provider that stores values without encryption.
+pub const IDENTITY: &str = "identity";
+
+/// The rules of one configuration file. The default encrypts nothing.
+#[derive(Default)]
+pub struct Keyring(Vec<Rule>);
+
+struct Rule {
+    /// Names such as `secrets`, and patterns such as `*.example.com`.
+    resources: Vec<String>,
+    /// The API server writes with the first.
+    keys: Vec<Key>,
+}
+
+struct Key {
+    /// [`IDENTITY`], or the prefix of the key's values, such as `aescbc:v1:key1`.
+    provider: String,
+    /// Empty if another service keeps it.
+    secret: Vec<u8>,
+}
+
+impl Keyring {
+    /// Parses YAML or JSON. There is no error text, because it could quote a key.
+    pub fn parse(file: &str) -> Option<Keyring> {
+        let document = to_json(yaml::parse(file).ok()?.0);
+        let rule = |rule: &Value| Rule {
+            resources: items(&rule["resources"]).iter().map(|resource| text(resource).to_owned()).collect(),
+            keys: items(&rule["providers"])
+                .iter()
+                .filter_map(Value::as_object)
+                .flatten()
+                .flat_map(|(kind, settings)| keys(kind, settings))
+                .collect(),
+        };
+        Some(Keyring(document["resources"].as_array()?.iter().map(rule).collect()))
+    }
+
+    /// The providers with which the API server reads `resource` of the API `group`. It writes with the first.
+    pub fn providers(&self, resource: &str, group: &str) -> Vec<&str> {
+        let covers = |pattern: &String| match pattern.strip_prefix("*.") {
+            Some(rest) => rest == "*" || rest == group,
+            None => names::built_in(pattern).unwrap_or(pattern) == resource,
+        };
+        let rule = self.0.iter().find(|rule| rule.resources.iter().any(covers));
+        rule.map_or(vec![IDENTITY], |rule| rule.keys.iter().map(|key| key.provider.as_str()).collect())
+    }
+
+    /// Decrypts the `value` of the store's key `path` with each key that has the right name. Only aesgcm is authenticated here, so
+    /// the caller must check that the result is the expected object.
+    pub fn decrypt(&self, path: &str, value: &[u8]) -> Vec<Vec<u8>> {
+        let open = |key: &Key| {
+            let sealed = value.strip_prefix(format!("k8s:enc:{}:", key.provider).as_bytes())?;
+            match (key.provider.split(':').next()?, key.secret.len()) {
+                ("aescbc", 16) => open_cbc::<cbc::Decryptor<Aes128Dec>>(&key.secret, sealed),
+                ("aescbc", 24) => open_cbc::<cbc::Decryptor<Aes192Dec>>(&key.secret, sealed),
+                ("aescbc", _) => open_cbc::<cbc::Decryptor<Aes256Dec>>(&key.secret, sealed),
+                ("aesgcm", _) => open_gcm(&key.secret, path, sealed),
+                ("secretbox", _) => open_secretbox(&key.secret, sealed),
+                _ => None,
+            }
+        };
+        self.0.iter().flat_map(|rule| &rule.keys).filter_map(open).collect()
+    }
+}
+
+fn keys(kind: &str, settings: &Value) -> Vec<Key> {
+    let external = |provider| vec![Key { provider, secret: Vec::new() }];
+    let local = |key: &Value| Key {
+        provider: format!("{kind}:v1:{}", text(&key["name"])),
+        secret: BASE64_STANDARD.decode(text(&key["secret"]).trim()).unwrap_or_default(),
+    };
+    match kind {
+        _ if settings.is_null() => Vec::new(),
+        IDENTITY => external(IDENTITY.to_owned()),
+        "kms" => external(format!("kms:{}:{}", settings["apiVersion"].as_str().unwrap_or("v1"), text(&settings["name"]))),
+        _ => items(&settings["keys"]).iter().map(local).collect(),
+    }
+}
+
+fn to_json(node: Node) -> Value {
+    match node {
+        Node::Text(text) => text.into(),
+        Node::List(nodes) => nodes.into_iter().map(to_json).collect(),
+        Node::Map(entries) => {
+            let mut object = Map::new();
+            for entry in entries {
+                object.insert(entry.key, to_json(entry.value));
+            }
+            object.into()
+        }
+        Node::Null | Node::Bool(_) | Node::Integer(_) | Node::Float => Value::Null,
+    }
+}
+
+/// An IV, and blocks with PKCS #7 padding.
+fn open_cbc<D: KeyIvInit + BlockModeDecrypt>(secret: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    let (iv, ciphertext) = sealed.split_at_checked(16)?;
+    let mut decryptor = D::new_from_slices(secret, iv).ok()?;
+    let mut plain = ciphertext.to_vec();
+    let (blocks, []) = Array::slice_as_chunks_mut(&mut plain) else { return None };
+    // The parallel variant would add its code for each instruction set and key size.
+    for block in blocks {
+        decryptor.decrypt_block(block);
+    }
+    let padding = *plain.last().filter(|padding| (1..=16).contains(*padding))?;
+    plain.split_off(plain.len() - usize::from(padding)).iter().all(|byte| *byte == padding).then_some(plain)
+}
+
+/// A nonce, the ciphertext and a tag that also covers `path`. ring has no AES-192.
+fn open_gcm(secret: &[u8], path: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+    let key = UnboundKey::new(if secret.len() == 16 { &AES_128_GCM } else { &AES_256_GCM }, secret).ok()?;
+    let (nonce, rest) = sealed.split_first_chunk()?;
+    let mut buffer = rest.to_vec();
+    Some(LessSafeKey::new(key).open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), &mut buffer).ok()?.to_vec())
+}
+
+/// A nonce, a tag and the ciphertext. The first 32 bytes of the key stream are the tag's key.
+fn open_secretbox(secret: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    let (nonce, rest) = sealed.split_at_checked(24)?;
+    let mut buffer = [&[0; 32], rest.get(16..)?].concat();
+    XSalsa20::new_from_slices(secret, nonce).ok()?.apply_keystream(&mut buffer);
+    Some(buffer.split_off(32))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_matching_rule_names_the_providers() {
+        let file = "resources:
+- {resources: [secrets, deployments.apps], providers: [{aescbc: {keys: [{name: a}, {name: b}]}, identity: null}, {identity: {}}]}
+- {resources: ['*.example.com', '*.'], providers: [{kms: {apiVersion: v2, name: vault}}]}";
+        let keyring = Keyring::parse(file).unwrap();
+        for (resource, group, expected) in [
+            ("secrets", "", "aescbc:v1:a aescbc:v1:b identity"),
+            ("deployments", "apps", "aescbc:v1:a aescbc:v1:b identity"),
+            ("configmaps", "", "kms:v2:vault"),
+            ("carts.example.com", "example.com", "kms:v2:vault"),
+            ("jobs", "batch", "identity"),
+        ] {
+            assert_eq!(keyring.providers(resource, group).join(" "), expected);
+        }
+        assert!(Keyring::parse("").is_none() && Keyring::parse("resources: [").is_none());
+    }
+
+    #[test]
+    fn values_of_any_length_give_no_object_without_the_key() {
+        for kind in ["aescbc", "aesgcm", "secretbox"] {
+            for size in [0, 16, 24, 32, 33] {
+                let key = Key { provider: format!("{kind}:v1:a"), secret: vec![1; size] };
+                let keyring = Keyring(vec![Rule { resources: Vec::new(), keys: vec![key] }]);
+                for length in 0..100 {
+                    let value = format!("k8s:enc:{kind}:v1:a:{}", "x".repeat(length));
+                    assert!(keyring.decrypt("/a", value.as_bytes()).iter().all(|plain| !plain.starts_with(b"k8s")));
+                }
+            }
+        }
+    }
+}

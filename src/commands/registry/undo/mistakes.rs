@@ -1,0 +1,204 @@
+//! Groups deletions into mistakes, and selects the one that the operator has named.
+
+use std::collections::BTreeSet;
+
+use bramble_core::backup::At;
+
+use super::super::lifecycle::helm_record;
+use super::super::lookup::{Target, defined_as};
+use super::super::names::{self, DEFINITIONS, NAMESPACES, Name};
+use super::cluster::Cluster;
+use super::deletions::{Deletion, lineage, root_of};
+
+/// The deletions caused by one command. It stays valid during a cascading deletion.
+pub struct Mistake {
+    pub title: String,
+    /// The objects that the command has named, each with the revision that created it.
+    roots: BTreeSet<(Name, i64)>,
+    /// The last revision that is known to precede it.
+    pub intact_at: i64,
+    /// The first revision that is known to have a part of it.
+    pub begun_by: i64,
+}
+
+impl Mistake {
+    /// Returns `None` without any `roots`, which are indexes of `deletions`.
+    fn of(deletions: &[Deletion<'_>], roots: &[usize]) -> Option<Mistake> {
+        let all = || roots.iter().map(|root| &deletions[*root]);
+        let subject = all().min_by_key(|root| (prominence(root), root.begun_by))?;
+        let others = if roots.len() > 1 { format!(" and {} more", roots.len() - 1) } else { String::new() };
+        Some(Mistake {
+            title: title(subject) + &others,
+            roots: all().map(|root| (root.name.clone(), root.created)).collect(),
+            intact_at: all().map(Deletion::intact_at).min()?,
+            begun_by: all().map(|root| root.begun_by).min()?,
+        })
+    }
+
+    /// The objects that the command has named.
+    pub fn roots(&self) -> Vec<&Name> {
+        self.roots.iter().map(|(name, _)| name).collect()
+    }
+
+    /// The deletions of those objects, and the deletions that they have caused or would have caused.
+    pub fn members<'d, 'c>(&self, deletions: &'d [Deletion<'c>]) -> Vec<&'d Deletion<'c>> {
+        let is_root = Vec::from_iter(deletions.iter().map(|one| self.roots.contains(&(one.name.clone(), one.created))));
+        let (mut members, mut others): (Vec<_>, Vec<_>) =
+            (0..deletions.len()).partition(|at| lineage(deletions, *at).any(|cause| is_root[cause]));
+        // The operator may have named one part of a namespace, whose dependents went with that namespace too.
+        let origins = BTreeSet::from_iter(members.iter().map(|at| root_of(deletions, *at)));
+        others.retain(|at| origins.contains(&root_of(deletions, *at)));
+        let mut examined = 0;
+        while let Some(whole) = members.get(examined).map(|at| &deletions[*at]) {
+            let is_part =
+                |part: &Deletion<'_>| part.owner_uids.contains(&whole.uid) || whole.ends_release && part.release == whole.release;
+            members.extend(others.extract_if(.., |at| is_part(&deletions[*at])));
+            examined += 1;
+        }
+        members.sort_unstable();
+        members.into_iter().map(|at| &deletions[at]).collect()
+    }
+}
+
+/// The operator's arguments.
+pub struct Query<'q> {
+    pub object: Option<Target>,
+    /// Empty for any.
+    pub namespace: &'q str,
+    pub at: Option<At>,
+}
+
+impl Query<'_> {
+    /// Whether it selects a mistake without a list.
+    pub fn has_name(&self) -> bool {
+        self.object.is_some() || !self.namespace.is_empty()
+    }
+}
+
+/// The mistakes after revision `after` whose objects are still absent, newest first, each with the number of those.
+pub fn list(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], after: i64) -> Vec<(Mistake, usize)> {
+    let mut absent = vec![0; deletions.len()];
+    for (at, deletion) in deletions.iter().enumerate() {
+        let is_missing = !deletion.was_undone && (deletion.gone_by.is_none() || !cluster.exists(deletion.name));
+        absent[root_of(deletions, at)] += usize::from(is_missing && deletion.intact.is_some());
+    }
+    let counted = |roots: Vec<usize>| Some((Mistake::of(deletions, &roots)?, roots.iter().map(|root| absent[*root]).sum()));
+    bursts(cluster, deletions)
+        .into_iter()
+        .rev()
+        .filter_map(counted)
+        .filter(|(mistake, count)| *count > 0 && mistake.begun_by > after)
+        .collect()
+}
+
+/// The last mistake that matches, even if it is undone. With a moment: all that has been deleted since, of what existed then.
+pub fn select(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], query: &Query<'_>) -> Option<Mistake> {
+    let clock = &cluster.past.clock;
+    let (after, created_by) = query.at.map_or((0, i64::MAX), |at| (clock.last_before(at), clock.highest_by(at)));
+    let is_in_time = |at: &usize| {
+        let deletion = &deletions[*at];
+        let first = cluster.past.versions.generations(deletion.name).next();
+        deletion.gone_by.is_none_or(|gone_by| gone_by > after) && first.is_some_and(|first| first.last().created <= created_by)
+    };
+    let mut bursts = bursts(cluster, deletions);
+    for roots in &mut bursts {
+        roots.retain(is_in_time);
+    }
+    let mut groups = match &query.object {
+        Some(target) => {
+            let mut named = named(cluster, deletions, target, query.namespace);
+            named.retain(is_in_time);
+            let with_companions = |at: usize| match bursts.iter().find(|roots| roots.contains(&at)) {
+                Some(roots) if deletions[at].name.resource == NAMESPACES => roots.clone(),
+                _ => vec![at],
+            };
+            Vec::from_iter(named.into_iter().map(with_companions))
+        }
+        None => {
+            let inside = (0..deletions.len()).filter(|at| deletions[*at].name.belongs_to(query.namespace));
+            let concerned = BTreeSet::from_iter(inside.map(|at| root_of(deletions, at)));
+            bursts.retain(|roots| roots.iter().any(|root| concerned.contains(root)));
+            bursts
+        }
+    };
+    let roots = if query.at.is_some() { groups.concat() } else { groups.pop()? };
+    Mistake::of(deletions, &roots)
+}
+
+/// Deletions without a cause that one command seems to have made, as `kubectl delete -f` does.
+struct Burst<'c> {
+    roots: Vec<usize>,
+    /// Empty while all of its objects are cluster-wide.
+    namespace: &'c str,
+}
+
+/// The roots of each burst, oldest first.
+fn bursts(cluster: &Cluster<'_>, deletions: &[Deletion<'_>]) -> Vec<Vec<usize>> {
+    let is_root = |deletion: &Deletion<'_>| deletion.cause.is_none() && !deletion.is_routine;
+    let roots = deletions.iter().enumerate().filter(|(_, deletion)| is_root(deletion));
+    let mut bursts: Vec<Burst<'_>> = Vec::new();
+    for (_, at) in BTreeSet::from_iter(roots.map(|(at, root)| (root.begun_by, at))) {
+        let root = &deletions[at];
+        let is_namespace = root.name.resource == NAMESPACES;
+        let namespace = if is_namespace { &root.name.name } else { &root.name.namespace };
+        let continues = |burst: &Burst<'_>| {
+            let previous = &deletions[burst.roots[burst.roots.len() - 1]];
+            // A gap hides whether a cluster-wide object went at the same time.
+            let may_go_together = (burst.namespace.is_empty() || namespace.is_empty()) && root.is_exact() && previous.is_exact();
+            // Helm marks the objects that belong to a release.
+            let is_separate = root.ends_release || previous.ends_release && !is_namespace;
+            let follows = || root.created < previous.begun_by && !cluster.past.clock.has_pause(previous.begun_by, root.begun_by);
+            (burst.namespace == namespace || may_go_together) && !is_separate && follows()
+        };
+        match bursts.iter_mut().rfind(|burst| continues(burst)) {
+            Some(burst) => {
+                burst.roots.push(at);
+                burst.namespace = burst.namespace.max(namespace);
+            }
+            None => bursts.push(Burst { roots: vec![at], namespace }),
+        }
+    }
+    bursts.into_iter().map(|burst| burst.roots).collect()
+}
+
+/// The deletions of the object that `target` names, oldest first. As with kubectl, the namespace defaults to `default`.
+fn named(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], target: &Target, namespace: &str) -> Vec<usize> {
+    let word = target.resource.to_lowercase();
+    let default = if namespace.is_empty() { "default" } else { namespace };
+    let (namespace, name) = target.name.split_once('/').unwrap_or((default, &target.name));
+    let has_resource = |object: &Name| match names::built_in(&word) {
+        Some(resource) => object.resource == resource,
+        None => {
+            let definition = object.definition().and_then(|definition| cluster.last_known(&definition));
+            object.resource == names::plural(&word) || definition.is_some_and(|known| defined_as(&known["spec"], &word).is_some())
+        }
+    };
+    let is_named = |deletion: &Deletion<'_>| match helm_record(deletion.name) {
+        _ if !["", namespace].contains(&deletion.name.namespace.as_str()) => false,
+        Some((release, _)) if word == "release" => release == name && deletion.ends_release,
+        _ => deletion.name.name == name && has_resource(deletion.name),
+    };
+    let found = deletions.iter().enumerate().filter(|(_, deletion)| is_named(deletion));
+    BTreeSet::from_iter(found.map(|(at, deletion)| (deletion.begun_by, at))).into_iter().map(|(_, at)| at).collect()
+}
+
+/// The deletion with the lowest number gives a mistake its title.
+fn prominence(deletion: &Deletion<'_>) -> u8 {
+    match deletion.name.resource.as_str() {
+        NAMESPACES => 0,
+        _ if deletion.ends_release => 1,
+        DEFINITIONS => 2,
+        "deployments" | "statefulsets" | "daemonsets" => 3,
+        _ => 4,
+    }
+}
+
+fn title(deletion: &Deletion<'_>) -> String {
+    let Name { resource, namespace, name } = deletion.name;
+    match (resource.as_str(), helm_record(deletion.name)) {
+        (NAMESPACES, _) => format!("namespace {name}"),
+        (DEFINITIONS, _) => format!("CRD {name}"),
+        (_, Some((release, _))) if deletion.ends_release => format!("Helm release {namespace}/{release}"),
+        _ => deletion.name.to_string(),
+    }
+}

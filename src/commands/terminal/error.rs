@@ -1,0 +1,115 @@
+//! The error of a command that changes a board.
+
+use std::fmt;
+
+use bramble_core::error::Fault;
+use serde::{Deserialize, Serialize};
+
+use super::Exit;
+
+/// The result of such a command, or of one of its steps.
+pub(crate) type Result<T, E = CommandError> = std::result::Result<T, E>;
+
+/// Why a command has failed, the state that it has left, and the operator's next step. No part has a final full stop.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CommandError {
+    code: u8,
+    pub cause: String,
+    outcome: Outcome,
+    /// A sentence, or a clause in lower case that is printed directly after the cause.
+    remedy: Option<String>,
+}
+
+/// The state of the board after a failure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Outcome {
+    /// The step that has failed cannot tell. Its caller may.
+    Unknown,
+    Unchanged,
+    /// A sentence describes it.
+    Changed(String),
+}
+
+/// An error with exit code 1.
+pub(crate) fn failure(cause: impl Into<String>) -> CommandError {
+    Exit::error(cause).into()
+}
+
+/// An error with exit code 128, for invalid arguments.
+pub(crate) fn misuse(cause: impl Into<String>) -> CommandError {
+    Exit::bad_args(cause).into()
+}
+
+impl CommandError {
+    /// Names the next step, unless a step that knows the cause better has done so.
+    pub fn remedy(self, remedy: impl Into<String>) -> CommandError {
+        CommandError { remedy: self.remedy.or(Some(remedy.into())), ..self }
+    }
+
+    /// Describes the state in which the failure has left the board.
+    pub fn outcome(self, sentence: impl Into<String>) -> CommandError {
+        CommandError { outcome: Outcome::Changed(sentence.into()), ..self }
+    }
+
+    /// Makes this a refusal: the command has changed nothing.
+    pub fn unchanged(self) -> CommandError {
+        CommandError { outcome: Outcome::Unchanged, ..self }
+    }
+
+    /// Makes this a part of a larger failure, of a command that may have made other changes. `words` precede the cause.
+    pub fn within(self, words: &str) -> CommandError {
+        let outcome = if self.outcome == Outcome::Unchanged { Outcome::Unknown } else { self.outcome };
+        CommandError { cause: format!("{words} {}", self.cause), outcome, ..self }
+    }
+}
+
+impl fmt::Display for CommandError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let cause = &self.cause;
+        let outcome = match &self.outcome {
+            Outcome::Unknown => String::new(),
+            Outcome::Unchanged => ". Nothing was changed".to_owned(),
+            Outcome::Changed(sentence) => format!(". {sentence}"),
+        };
+        match &self.remedy {
+            Some(clause) if clause.starts_with(char::is_lowercase) => write!(f, "{cause}: {clause}{outcome}"),
+            Some(sentence) => write!(f, "{cause}{outcome}. {sentence}"),
+            None => write!(f, "{cause}{outcome}"),
+        }
+    }
+}
+
+impl From<Exit> for CommandError {
+    fn from(exit: Exit) -> CommandError {
+        CommandError { code: exit.code, cause: exit.text, outcome: Outcome::Unknown, remedy: None }
+    }
+}
+
+impl From<Fault> for CommandError {
+    fn from(fault: Fault) -> CommandError {
+        Exit::from(fault).into()
+    }
+}
+
+impl From<CommandError> for Exit {
+    fn from(error: CommandError) -> Exit {
+        Exit::new(error.code, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_keep_their_places() {
+        let full = || failure("the disk is full");
+        for (error, expected) in [
+            (full().remedy("Run: df").unchanged(), "the disk is full. Nothing was changed. Run: df"),
+            (full().remedy("free it").outcome("k3s runs"), "the disk is full: free it. k3s runs"),
+            (full().remedy("Free it").unchanged().within("on a,").remedy("Repeat this"), "on a, the disk is full. Free it"),
+        ] {
+            assert_eq!(Exit::from(error), Exit::error(expected));
+        }
+    }
+}

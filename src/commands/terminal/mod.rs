@@ -1,0 +1,35 @@
+//! The interface between a command and its operator: messages, progress, prompts and the exit code.
+
+/// Like `println!`, but ignores write errors instead of panicking.
+macro_rules! println_lossy {
+    ($($text:tt)*) => {{
+        use std::io::Write as _;
+        _ = writeln!(std::io::stdout(), $($text)*);
+    }};
+}
+
+/// Like `eprintln!`, but ignores write errors instead of panicking.
+macro_rules! eprintln_lossy {
+    ($($text:tt)*) => {{
+        use std::io::Write as _;
+        _ = writeln!(std::io::stderr(), $($text)*);
+    }};
+}
+
+/// Prints one line of a report that may quote stored text. On a terminal, it wraps.
+macro_rules! println_escaped {
+    ($($text:tt)*) => {
+        println_lossy!("{}", $crate::terminal::wrap_for(std::io::stdout(), &bramble_core::escape::text(&format!($($text)*)), 2))
+    };
+}
+
+mod error;
+mod exit;
+pub mod progress;
+mod prompt;
+mod wrap;
+
+pub(crate) use error::{CommandError, Result, failure, misuse};
+pub use exit::Exit;
+pub use prompt::{ADD_YES, Consent, DRY_RUN, Plan, Question, choose, label, print_lines, warn};
+pub use wrap::{LABEL_WIDTH, wrap_for};

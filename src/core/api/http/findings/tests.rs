@@ -1,0 +1,195 @@
+//! The choices that a real server takes too long to reach. `tests/e2e/health` causes each finding for real.
+
+use std::time::Duration;
+
+use super::*;
+use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
+use crate::server::{BackupPlace, InstalledRoster, MemberHealth, PowerCut, Setup};
+
+/// A cluster that `bramble cluster` set up, in which the members named in `dead` are unreachable.
+fn cluster(names: &[&str], dead: &[&str]) -> Health {
+    let member = |(id, name): (u64, &&str)| {
+        let mut member = MemberHealth { id, name: (*name).to_owned(), ..MemberHealth::default() };
+        member.contact.silence = Duration::from_secs(if dead.contains(name) { 60 } else { 0 });
+        member
+    };
+    Health {
+        own: 1,
+        leader: Some(1),
+        members: (1..).zip(names).map(member).collect(),
+        setup: Setup { is_service: true, is_managed: true, ..Setup::default() },
+        ..Health::default()
+    }
+}
+
+fn find(health: &Health, id: &str) -> Option<Finding> {
+    check(health).into_iter().find(|finding| finding.id == id)
+}
+
+fn command(health: &Health, id: &str) -> Option<String> {
+    find(health, id).unwrap().command
+}
+
+#[test]
+fn dead_member_is_replaced_only_with_a_quorum_and_a_plain_name() {
+    assert_eq!(command(&cluster(&["a", "b", "c"], &["c"]), "member-down").unwrap(), "bramble cluster replace c --ssh");
+    assert_eq!(command(&cluster(&["a", "b", "c"], &["b", "c"]), "member-down"), None, "the leader has yet to step down");
+    for name in ["c; reboot", "$(reboot)", "--out=/", "c=10.0.0.1"] {
+        assert_eq!(command(&cluster(&["a", "b", name], &[name]), "member-down").unwrap(), "sudo bramble member remove 3");
+    }
+    assert!(find(&cluster(&["a", "b", "c", "d", "e"], &["e"]), "member-down").unwrap().message.contains("1 more may fail"));
+}
+
+#[test]
+fn full_member_that_has_fallen_behind_needs_space_and_not_deletions() {
+    let mut health = cluster(&["pi1", "pi2", "pi3"], &[]);
+    health.figures.is_disk_full = true;
+    health.figures.db_in_use_bytes = 1 << 30;
+    health.figures.disk.get_or_insert_default().dir = "/data".into();
+    assert_eq!(command(&health, "disk-space").unwrap(), "sudo bramble registry ls");
+    health.members[0].contact.lag_time = Duration::from_secs(60);
+    assert_eq!(command(&health, "disk-space").unwrap(), "sudo df -h /data");
+}
+
+#[test]
+fn paths_are_one_shell_word() {
+    let word = |path: &str| shell_word(Path::new(path));
+    assert_eq!(word("/var/lib/bramble").unwrap(), "/var/lib/bramble");
+    assert_eq!(word("/a b/it's $HOME").unwrap(), r"'/a b/it'\''s $HOME'");
+    assert!(word("-rf").unwrap().contains("/-rf"));
+    assert_eq!(word("/a\nreboot"), None);
+}
+
+#[test]
+fn disarm_is_not_printed_while_a_member_is_suspect() {
+    let alarm = |kind: AlarmType, member_id| AlarmMember { member_id, alarm: kind as i32 };
+    for suspect in [0, 2] {
+        let alarms = vec![alarm(AlarmType::Nospace, 1), alarm(AlarmType::Corrupt, 9), alarm(AlarmType::Corrupt, suspect)];
+        let findings = check(&Health { alarms, ..cluster(&["a", "b", "c"], &[]) });
+        assert!(!findings.iter().filter_map(|finding| finding.command.as_ref()).any(|command| command.contains("disarm")));
+    }
+}
+
+#[test]
+fn power_cut_and_repair_become_history() {
+    let mut health = cluster(&["a"], &[]);
+    let power_cut = PowerCut { time: 0, skipped_revisions: 1_000_000, has_lost_writes: false };
+    health.power_cut = Some((PowerCut { has_lost_writes: true, ..power_cut }, Duration::ZERO));
+    assert_eq!(Verdict::of(&check(&health)), Verdict::Degraded);
+    health.power_cut = Some((power_cut, Duration::from_secs(3599)));
+    assert_eq!(find(&health, "power-cut").unwrap().severity, Severity::Note);
+    health.power_cut = Some((power_cut, Duration::from_secs(3600)));
+    assert!(find(&health, "power-cut").is_none());
+
+    health.integrity.warning = Some("corrupt data was repaired".into());
+    for (now, repairs, verdict) in [(86_399, 1, Verdict::Degraded), (86_400, 1, Verdict::Healthy), (86_400, 2, Verdict::Degraded)]
+    {
+        health.now = now;
+        health.integrity.recent_repairs = repairs;
+        assert_eq!(Verdict::of(&check(&health)), verdict);
+    }
+}
+
+#[test]
+fn roster_is_compared_with_settled_members_and_stays_text() {
+    let mut health = cluster(&["a", "d"], &[]);
+    let roster = "bramble-cluster 2\ngeneration 1\nthis a\na=a founder\nx=$(reboot)\ny=-oProxyCommand\nb=fd00::2,b replaces=d\n";
+    health.figures.roster = Some(InstalledRoster::parse(roster));
+    assert_eq!(command(&health, "board-not-member").unwrap(), "ssh -t fd00::2 sudo bramble cluster rejoin a");
+    assert!(find(&health, "member-not-listed").unwrap().message.starts_with("Member d "));
+    assert_eq!(boards::roster(&health).len(), 2);
+    assert!(boards::roster(&Health { leader: None, ..health.clone() }).is_empty());
+    health.members[1].name.clear();
+    assert!(boards::roster(&health).is_empty());
+}
+
+#[test]
+fn earlier_release_misses_no_revocation() {
+    let mut health = cluster(&["a", "b"], &[]);
+    health.members[0].contact.protection.get_or_insert_default().revoked_count = 1;
+    assert!(find(&health, "revocation-missed").is_none());
+    health.members[1].contact.protection.get_or_insert_default();
+    assert!(find(&health, "revocation-missed").unwrap().message.starts_with("Member b still accepts 1 of the keys that a "));
+}
+
+#[test]
+fn board_without_k3s_relies_only_on_backups_that_are_as_safe() {
+    use BackupPlace::{OffBoard, OnBoard};
+    for (own, other, key, is_reported) in [
+        (OnBoard, OnBoard, "new", false),
+        (OffBoard, OffBoard, "new", false),
+        (OffBoard, OnBoard, "new", true),
+        (OnBoard, OffBoard, "old", true),
+    ] {
+        let mut health = cluster(&["a", "b"], &[]);
+        health.figures.bootstrap_key = Some("new".into());
+        health.backups.get_or_insert_default().bootstrap_keys = Some(Vec::new());
+        health.members[0].contact.protection.get_or_insert_default().set_backups(own);
+        let report = health.members[1].contact.protection.get_or_insert_default();
+        report.set_backups(other);
+        report.bootstrap_keys.push(key.into());
+        assert_eq!(find(&health, "backup-token").is_some(), is_reported, "{own:?}, {other:?}, {key}");
+    }
+}
+
+#[test]
+fn member_without_the_destination_of_its_peers_is_named() {
+    use BackupPlace::{Off, OffBoard, OnBoard, Unknown};
+    for (places, is_reported) in [
+        ([OffBoard, OffBoard, OnBoard], true),
+        ([OffBoard, OnBoard, OnBoard], false),
+        ([OffBoard, OffBoard, Off], false),
+        ([OffBoard, OffBoard, Unknown], false),
+    ] {
+        let mut health = cluster(&["pi1", "pi2", "pi3"], &[]);
+        for (member, place) in health.members.iter_mut().zip(places) {
+            member.contact.protection.get_or_insert_default().set_backups(place);
+        }
+        let names_pi3 = find(&health, "backup-destination-lost").map(|finding| finding.message.contains("pi3"));
+        assert_eq!(names_pi3, is_reported.then_some(true), "{places:?}");
+    }
+}
+
+#[test]
+fn store_on_an_ssd_gets_a_note_about_backups_on_the_card() {
+    let mut health = cluster(&["a"], &[]);
+    health.backups.get_or_insert_default().is_on_system_device = true;
+    assert_eq!(command(&health, "backup-on-card").unwrap(), "sudo bramble backup /mnt/usb");
+    assert_eq!(Verdict::of(&check(&health)), Verdict::Healthy);
+}
+
+#[test]
+fn manual_lists_every_id() {
+    let manual = include_str!("../../../../../docs/status.md");
+    let sources = [
+        include_str!("boards.rs"),
+        include_str!("cluster.rs"),
+        include_str!("disk.rs"),
+        include_str!("protection.rs"),
+        include_str!("restore.rs"),
+        include_str!("revision.rs"),
+        include_str!("space.rs"),
+    ];
+    let ids: Vec<&str> = sources
+        .iter()
+        .flat_map(|source| source.split("Finding::new(\"").skip(1))
+        .filter_map(|rest| rest.split('"').next())
+        .collect();
+    assert!(ids.len() > 20);
+    for id in ids {
+        assert!(manual.contains(&format!("`{id}`")), "{id}");
+    }
+}
+
+#[test]
+fn card_is_named_only_if_it_is_slow_and_far_slower_than_all_others() {
+    for (times_ms, is_named) in
+        [([10, 100, 12], true), ([10, 40, 12], false), ([1, 10, 1], false), ([90, 100, 5], false), ([0, 100, 0], false)]
+    {
+        let mut health = cluster(&["a", "b", "c"], &[]);
+        for (member, ms) in health.members.iter_mut().zip(times_ms) {
+            member.contact.mean_sync = Duration::from_millis(ms);
+        }
+        assert_eq!(find(&health, "member-slow").map(|finding| finding.message.contains("member b")), is_named.then_some(true));
+    }
+}

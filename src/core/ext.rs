@@ -1,0 +1,61 @@
+//! Extension traits that give the other packages some private methods of released types. A `pub` method would become part of
+//! the API of `bramble`, which re-exports those types, but not these traits.
+
+use std::time::Duration;
+
+use crate::config::{Backups, Config, Include};
+use crate::data_dir::DataDir;
+use crate::error::Fault;
+
+pub trait ConfigExt {
+    /// See [`Config::dirs`].
+    fn dirs(&self) -> DataDir;
+}
+
+impl ConfigExt for Config {
+    fn dirs(&self) -> DataDir {
+        Config::dirs(self)
+    }
+}
+
+/// Reads the fields of [`Backups`] that have these names.
+pub trait BackupsExt {
+    fn log_interval(&self) -> Option<Duration>;
+    fn includes(&self) -> &[Include];
+}
+
+impl BackupsExt for Backups {
+    fn log_interval(&self) -> Option<Duration> {
+        self.log_interval
+    }
+
+    fn includes(&self) -> &[Include] {
+        &self.includes
+    }
+}
+
+/// Calls the methods of [`Fault`] that have these names.
+pub trait FaultExt {
+    fn cause(&self) -> &str;
+    fn diagnosis(&self) -> String;
+    fn is_corruption(&self) -> bool;
+    fn is_from_disk(&self) -> bool;
+}
+
+impl FaultExt for Fault {
+    fn cause(&self) -> &str {
+        Fault::cause(self)
+    }
+
+    fn diagnosis(&self) -> String {
+        Fault::diagnosis(self)
+    }
+
+    fn is_corruption(&self) -> bool {
+        Fault::is_corruption(self)
+    }
+
+    fn is_from_disk(&self) -> bool {
+        Fault::is_from_disk(self)
+    }
+}

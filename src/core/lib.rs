@@ -1,0 +1,100 @@
+//! Bramble's server: the whole request path, storage, replication and backups.
+//!
+//! **This package is internal, and promises nothing:** any item may change or vanish. Other programs use the crate `bramble`.
+//!
+//! `bramble` lists the names that it re-exports, so a new `pub` item here stays internal. A `pub` method or field of a type on that
+//! list does not: give the other packages a free function or a method in [`ext`] instead. `make check-api` finds such a leak.
+//!
+//! # Layers
+//!
+//! The tables below are the module map. `tests/tidy` reads them and fails on an import that they
+//! do not allow, and on import cycles.
+//!
+//! A module uses only modules below it. Any of them may also use the support modules, except the
+//! sans-I/O ones, which list everything they use.
+//!
+//! | Module | Job | May use |
+//! |---|---|---|
+//! | [`cli`] | Starts and stops the server's process | [`relay`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`] |
+//! | [`relay`] | Passes local clients to another member while this one cannot serve | [`rpc`], [`server`], [`transport`] |
+//! | [`api`] | etcd's gRPC services and HTTP endpoints | [`backup`], [`rpc`], [`server`], [`mvcc`], [`auth`], [`raft`], [`grpc`], [`pb`] |
+//! | [`migrate`] | Converts etcd's data directory and kine's SQLite file | [`backup`], [`server`], [`transport`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
+//! | [`backup`] | Backups in etcd's snapshot format, and restore | [`server`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
+//! | [`rpc`] | A gRPC and HTTP server, independent of etcd's API | [`grpc`], [`http2`] |
+//! | [`server`] | The event loop: proposes, applies, checkpoints, recovers | [`transport`], [`wal`], [`mvcc`], [`backend`], [`auth`], [`raft`], [`lease`], [`pb`] |
+//! | [`transport`] | Connections between members | [`raft`] |
+//! | [`wal`] | The write-ahead log | [`raft`] |
+//! | [`mvcc`] | The revisioned key-value store and the watch hub | [`backend`], [`pb`] |
+//! | [`backend`] | The LMDB checkpoint file | |
+//! | [`bbolt`] | etcd's database file format | |
+//! | [`auth`] | Users, roles and permission checks (sans-I/O) | [`pb`], [`error`] |
+//! | [`raft`] | Consensus (sans-I/O) | [`error`] |
+//! | [`lease`] | Lease expiry (sans-I/O) | [`error`] |
+//! | [`grpc`] | gRPC status codes, framing and metadata (sans-I/O) | |
+//! | [`http2`] | The HTTP/2 protocol (sans-I/O) | [`outgoing`] |
+//! | [`pb`] | Generated protobuf messages | |
+//!
+//! # Support modules
+//!
+//! | Module | Job | May use |
+//! |---|---|---|
+//! | [`ext`] | Private methods of released types, for the other packages | [`config`], [`data_dir`], [`error`] |
+//! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`pending_file`], [`host`], [`time_text`], [`escape`], [`error`] |
+//! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`time_text`], [`json`], [`escape`], [`error`] |
+//! | [`config`] | Flags, environment variables and the configuration file | [`data_dir`], [`memory`], [`go`], [`error`] |
+//! | [`pending_file`] | Atomic creation and replacement of a file | [`host`], [`error`] |
+//! | [`host`] | File system, clocks and randomness, replaceable in tests | [`data_dir`] |
+//! | [`data_dir`] | The paths and marker files of a data directory | [`error`] |
+//! | [`memory`] | The table of memory budgets, and their accounting | |
+//! | [`metrics`] | Counters, histograms and Prometheus's text format | |
+//! | [`go`] | Go's syntax for strings, numbers, durations and sizes | |
+//! | [`time_text`] | Formats dates and elapsed times | |
+//! | [`json`] | JSON with Go's escaping | |
+//! | [`finding`] | A problem or an advice in a status | [`escape`] |
+//! | [`unit_status`] | The status text of the systemd unit | |
+//! | [`escape`] | Escapes untrusted text for terminals and logs | |
+//! | [`outgoing`] | The output buffer of a connection | |
+//! | [`error`] | `Error`, which goes to a client, and `Fault`, which ends the process | |
+//!
+//! The private `aliases` module keeps the public names of earlier releases, and is not on the map.
+
+#![allow(rustdoc::private_intra_doc_links)] // the documentation is built with private items
+
+mod aliases;
+pub mod api;
+pub mod auth;
+pub mod backend;
+pub mod backup;
+pub mod bbolt;
+pub mod cli;
+pub mod config;
+pub mod data_dir;
+pub mod error;
+pub mod escape;
+pub mod ext;
+pub mod finding;
+pub mod go;
+pub mod grpc;
+pub mod host;
+pub mod http2;
+pub mod json;
+pub mod lease;
+pub mod logging;
+mod memory;
+pub mod metrics;
+pub mod migrate;
+pub mod mvcc;
+pub mod net;
+pub mod outgoing;
+pub mod pb;
+pub mod pending_file;
+pub mod raft;
+mod relay;
+pub mod rpc;
+pub mod server;
+#[cfg(test)]
+mod testing;
+pub mod time_text;
+pub mod transport;
+pub mod unit_status;
+pub mod wal;

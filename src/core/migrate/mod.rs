@@ -1,0 +1,52 @@
+//! Converts the data of etcd and of k3s's SQLite datastore, keeping every revision.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`run`] | The steps of `bramble migrate` |
+//! | [`source`] | Detects the kind of source and dispatches to its reader |
+//! | [`etcd`] | etcd's data directory |
+//! | [`snapshot`] | A snapshot file |
+//! | [`kine`], [`sqlite`] | kine's table, and the SQLite file that holds it |
+//! | [`survey`] | Counts and digests rows, to compare the result with the source |
+//! | [`space`] | Checks disk space and the quota |
+//! | [`changes`] | Decides whether the result has had writes since |
+//!
+//! The serving path does not depend on this module.
+
+mod changes;
+mod etcd;
+mod kine;
+mod run;
+mod snapshot;
+mod source;
+mod space;
+mod sqlite;
+mod survey;
+
+pub use changes::has_writes_after;
+#[doc(hidden)] // for the fuzz target
+pub use etcd::{Source as EtcdMember, prepare_data_dir};
+pub use kine::{History, KineExport};
+#[doc(hidden)] // for the fuzz target
+pub use run::{Options, Outcome, Report, migrate, migrate_current_state, migrate_with};
+pub use space::check as check_space;
+
+/// The contents of a source.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct Summary {
+    /// The kind of source, such as "etcd snapshot".
+    pub description: String,
+    /// The store's revision.
+    pub revision: i64,
+    /// The compacted revision; -1 if the store was never compacted.
+    pub compacted: i64,
+    /// Number of live keys.
+    pub keys: usize,
+    /// Number of leases.
+    pub leases: usize,
+    /// Estimated size of the checkpoint; see [`space::Footprint`].
+    pub store_bytes: u64,
+    /// Findings that do not prevent the migration, one sentence each.
+    pub notes: Vec<String>,
+}

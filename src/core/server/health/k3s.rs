@@ -1,0 +1,70 @@
+//! The state of this board's k3s. Only root can read k3s's files, so `board::k3s` assesses them, and the server shows the result.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::finding::{Finding, Severity};
+
+/// The assessment. It holds no secret, and a reboot removes it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct K3sReport {
+    /// A stable name for programs, such as `switched`.
+    pub state: String,
+    /// The same in a few words.
+    pub summary: String,
+    #[serde(serialize_with = "write_findings", deserialize_with = "read_findings")]
+    pub findings: Vec<Finding>,
+}
+
+impl K3sReport {
+    /// The file, whose name has the version of the format.
+    pub const PATH: &str = "/run/bramble-k3s-1.json";
+
+    /// The id of the only findings that leave the member healthy.
+    pub const ADVICE: &str = "k3s-advice";
+
+    /// The severity of a finding, which the file leaves out.
+    pub fn severity(id: &str) -> Severity {
+        if id == K3sReport::ADVICE { Severity::Note } else { Severity::Warning }
+    }
+
+    /// The last assessment since the boot, unless the board has no k3s.
+    pub fn read() -> Option<K3sReport> {
+        serde_json::from_slice(&std::fs::read(K3sReport::PATH).ok()?).ok()
+    }
+
+    /// The first finding that is more than an advice.
+    pub fn problem(&self) -> Option<&Finding> {
+        self.findings.iter().find(|finding| finding.is_problem())
+    }
+}
+
+fn write_findings<S: Serializer>(findings: &[Finding], serializer: S) -> Result<S::Ok, S::Error> {
+    #[derive(Serialize)]
+    struct Fields<'a> {
+        id: &'a str,
+        message: &'a str,
+        command: &'a Option<String>,
+    }
+    serializer.collect_seq(findings.iter().map(|Finding { id, message, command, .. }| Fields { id, message, command }))
+}
+
+fn read_findings<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Finding>, D::Error> {
+    let findings = Vec::<Finding>::deserialize(deserializer)?;
+    Ok(findings.into_iter().map(|finding| Finding { severity: K3sReport::severity(&finding.id), ..finding }).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_1_is_read_and_written() {
+        let text = concat!(
+            r#"{"state":"switched","summary":"s","findings":[{"id":"k3s-advice","message":"a","command":null},"#,
+            r#"{"id":"k3s-token","message":"b","command":"c"}]}"#
+        );
+        let report: K3sReport = serde_json::from_str(text).unwrap();
+        assert_eq!(report.problem().unwrap().id, "k3s-token");
+        assert_eq!(serde_json::to_string(&report).unwrap(), text);
+    }
+}

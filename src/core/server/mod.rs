@@ -1,0 +1,104 @@
+//! The server: joins Raft, the WAL, the store and the peer transport. This is the only module that
+//! decides the order between disk writes, network messages and state changes.
+//!
+//! Callers on any thread use a [`Handle`]. One thread runs the event loop. The WAL and the checkpoint
+//! each have their own thread, so a stalled disk stops neither reads nor watches. The simulator runs
+//! the same code without threads through [`stepped`].
+//!
+//! # Invariants
+//!
+//! - A write is acknowledged only after its entry is durable on a majority (or written, under relaxed durability),
+//!   committed and applied, and after its events have been published to the watch hub.
+//! - A checkpoint holds the complete state at one applied index and is never ahead of the durable WAL.
+//! - The WAL releases only entries that a durable checkpoint covers.
+//!
+//! # Layout
+//!
+//! A module may import only from the rows above it.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `state`, `peer`, `status` | Replicated state machine; peer request encoding; published Raft status |
+//! | `progress`, `wal_progress` | The phase of startup; whether writes make progress |
+//! | `relay_protocol` | The request by which a member finds another for its clients |
+//! | `verdict`, `waiting`, `repair_protocol` | Why a member stops or waits, and its requests meanwhile |
+//! | `repair_log` | The record of corruption, repairs and power cuts |
+//! | `kubernetes` | The few fields of Kubernetes's objects that the server reads |
+//! | `health` | Measurements for the health checks |
+//! | `availability` | Whether the member takes clients |
+//! | `credentials` | Token keys, and the threads that hash passwords |
+//! | `storage` | Checkpoint format, Raft snapshots, relaxed durability |
+//! | `message`, `admission`, `offline` | Event loop inputs; resource limits; tools for stopped members |
+//! | `inbox`, `io` | The event loop's input queue and its I/O traits |
+//! | `shared` | The components that the event loop and its callers both use |
+//! | `scrub` | Background verification of the files |
+//! | `checkpointer`, `handle`, `run` | Checkpoint thread; request API; event loop |
+//! | `health_poll` | Asks the other members for their health |
+//! | `links` | Adapter to the peer transport |
+//! | `startup` | Bootstrap, recovery, repair and thread start |
+//! | `stepped` | A member without threads, for the simulator |
+
+mod admission;
+mod availability;
+mod checkpointer;
+mod credentials;
+mod handle;
+mod health;
+mod health_poll;
+mod inbox;
+mod io;
+mod kubernetes;
+mod links;
+mod message;
+pub mod offline;
+mod peer;
+pub mod progress;
+mod relay_protocol;
+mod repair_log;
+mod repair_protocol;
+mod run;
+mod scrub;
+mod shared;
+mod startup;
+mod state;
+mod status;
+pub mod stepped;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod verdict;
+mod waiting;
+mod wal_progress;
+
+pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
+pub(crate) use handle::{Health, MemberHealth};
+pub(crate) use health::{BackupPlace, Contact, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore};
+pub use health::{InstalledRoster, K3sReport, UNFINISHED_COMMANDS};
+pub use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key};
+pub(crate) use kubernetes::{has_only_ephemeral_rows, lease_renewal};
+pub use peer::NoResponse;
+pub(crate) use relay_protocol::{RELAY_QUESTION, RelayOffer, RelayPeers};
+#[cfg(test)]
+pub(crate) use repair_log::PowerCut;
+pub(crate) use startup::{BackupError, MAX_32_BIT_QUOTA, StartupBackups, StartupHooks};
+pub use startup::{Server, Tuning};
+pub(crate) use state::StateView;
+pub use state::alarm::Alarms;
+pub use state::apply::Response;
+pub(crate) use state::membership::Membership;
+pub use state::membership::{Change, Member, cluster_id, member_id};
+pub(crate) use state::skip::MAX_SKIPS;
+pub use state::skip::Skip;
+pub(crate) use state::tables::Tables;
+pub(crate) use storage::anchor::Anchor;
+pub(crate) use storage::relaxed::MAX_UNSYNCED;
+pub(crate) use storage::restore_revision::RESTORE_MARGIN;
+pub use storage::restore_revision::{DatedRevision, record_restore};
+pub use storage::snapshot::{SnapshotReader, SnapshotReceiver};
+pub(crate) use waiting::{WaitState, WaitStatus};
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    MAX_PEER_RESPONSE_BYTES as LONGEST_ANSWER, NoResponse as Unanswered, SnapshotReader as Outgoing, SnapshotReceiver as Incoming,
+};

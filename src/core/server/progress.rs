@@ -1,0 +1,71 @@
+//! The phase of this process's startup and the target of its relay, for the service manager and the metrics listener.
+
+use std::sync::{Mutex, MutexGuard};
+
+use crate::escape;
+
+static PROGRESS: Mutex<Progress> = Mutex::new(Progress { phase: String::new(), relay_target: None, observer: None });
+
+struct Progress {
+    phase: String,
+    relay_target: Option<String>,
+    observer: Option<fn(&str)>,
+}
+
+impl Progress {
+    fn describe(&self) -> String {
+        match &self.relay_target {
+            Some(target) => format!("{} (it relays this host's clients to {target})", self.phase),
+            None => self.phase.clone(),
+        }
+    }
+
+    /// The caller holds the lock, so that no call follows [`finish`].
+    fn notify(&self) {
+        if let Some(observer) = self.observer {
+            observer(&self.describe());
+        }
+    }
+}
+
+/// Passes the current phase and each new one to `observer`, until [`finish`].
+pub(crate) fn observe(observer: fn(&str)) {
+    let mut progress = lock();
+    progress.observer = Some(observer);
+    progress.notify();
+}
+
+/// Sets the phase, such as "replaying the WAL". It may quote a peer's error.
+pub fn report(phase: &str) {
+    let phase = escape::text(phase);
+    let mut progress = lock();
+    if progress.phase != phase {
+        progress.phase = phase;
+        progress.notify();
+    }
+}
+
+/// Sets the name of the member that serves this host's clients in place of this one.
+pub(crate) fn set_relay_target(name: Option<&str>) {
+    let mut progress = lock();
+    progress.relay_target = name.map(escape::text);
+    progress.notify();
+}
+
+pub(crate) fn relay_target() -> Option<String> {
+    lock().relay_target.clone()
+}
+
+/// The last phase that was reported.
+pub(crate) fn current() -> String {
+    lock().describe()
+}
+
+/// Stops calling the observer.
+pub(crate) fn finish() {
+    lock().observer = None;
+}
+
+fn lock() -> MutexGuard<'static, Progress> {
+    PROGRESS.lock().expect("a panic aborts the process")
+}
