@@ -143,8 +143,8 @@ soak-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube)
 	$(SWITCH_SUITE)
 # The suite preloads a library, which the static binary would ignore. `--examples` selects the features of the black-box tests' binary.
 switch-package: toolchain
-	$(CARGO) build --locked --workspace --profile test --bin bramble --examples
-	rm -rf $(TARGET_DIR)/switch && mkdir $(TARGET_DIR)/switch && strip -o $(TARGET_DIR)/switch/bramble $(TARGET_DIR)/debug/bramble
+	$(CARGO) build --locked --workspace --profile test --bin bramble-under-test --examples
+	rm -rf $(TARGET_DIR)/switch && mkdir $(TARGET_DIR)/switch && strip -o $(TARGET_DIR)/switch/bramble $(TARGET_DIR)/debug/bramble-under-test
 	CARGO_TARGET_DIR=$(TARGET_DIR)/switch $(PACK_NATIVE) $(TARGET_DIR)/switch/bramble
 # cross has a target directory of its own, so that its binary does not replace that of `make arm64`.
 CROSS_DIR = $(TARGET_DIR)/cross-rs
@@ -161,7 +161,7 @@ soak-guards: toolchain oracle
 soak-mutants: toolchain
 	@command -v cargo-mutants >/dev/null || { echo "cargo-mutants is missing: cargo install --locked cargo-mutants"; exit 1; }
 	mkdir -p $(TARGET_DIR) $(if $(SINCE),&& git diff $(SINCE) -- src >$(TARGET_DIR)/mutants.diff)
-	env -u CARGO_TARGET_DIR $(CARGO) mutants --output $(TARGET_DIR) \
+	env -u CARGO_TARGET_DIR $(CARGO) mutants --package bramble-core --package bramble-commands --output $(TARGET_DIR) \
 		$(if $(SINCE),--in-diff $(TARGET_DIR)/mutants.diff,$(patsubst %,--file 'src/core/%/**',$(or $(MODULES),$(ROOMS),lease wal mvcc)))
 
 # The fuzzer resumes from CORPUS and writes failing inputs to FOUND. SANITIZE=1 adds AddressSanitizer, also to LMDB. Leak

@@ -11,7 +11,7 @@ ifneq ($(MEASURED),)
 	$(if $(AT),,cross/build.sh $(STATIC_TARGET) $(BENCH_PROFILE))
 endif
 	BRAMBLE_BIN=$(BENCH_BIN) RELEASE_BIN=$(BENCH_BIN) \
-		$(CARGO) bench --locked --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
+		$(CARGO) bench --locked --workspace --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
 
 MAIN_PARTS := kubernetes card restart one-member wear k3s-switch
 MORE_PARTS := steady-state cold-start cluster failover bad-board bad-card repair backup backup-log undo

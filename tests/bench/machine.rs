@@ -11,7 +11,7 @@ use crate::support::under_test;
 pub fn describe() -> BTreeMap<String, String> {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let memory: u64 = field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0);
-    let oracles = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin");
+    let oracles = Path::new(env!("CARGO_MANIFEST_DIR")).join("oracle/bin");
     let kubernetes = env_var("KUBE_BIN").map_or_else(|| oracles.clone(), Into::into);
     let version = |binary: &Path| first_line(Command::new(binary).arg("--version"));
     [
@@ -41,7 +41,7 @@ fn build() -> &'static str {
 
 /// The short commit hash, followed by `-changed` if the server's sources have uncommitted changes.
 fn commit() -> String {
-    let git = |args: &[&str]| first_line(Command::new("git").args(["-C", env!("CARGO_MANIFEST_DIR")]).args(args));
+    let git = |args: &[&str]| first_line(Command::new("git").arg("-C").arg(tidy::root()).args(args));
     let changed = git(&["status", "--porcelain", "--", "src", "Cargo.toml", "Cargo.lock"]);
     git(&["rev-parse", "--short", "HEAD"]) + if changed.is_empty() { "" } else { "-changed" }
 }

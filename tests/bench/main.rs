@@ -1,4 +1,4 @@
-//! The benchmarks: `cargo bench --profile load --bench bench -- NAME...`.
+//! The benchmarks: `cargo bench --workspace --profile load --bench bench -- NAME...`.
 //!
 //! Comparisons run Bramble and etcd in the same run, on the same disk, with fsync enabled and with
 //! the clients on the same cores. `BRAMBLE_BIN` names the binary to measure, and should be the static
@@ -120,7 +120,7 @@ fn main() -> ExitCode {
 }
 
 fn usage() -> String {
-    let mut text = "Usage: cargo bench --profile load --bench bench -- NAME...\n\n".to_owned();
+    let mut text = "Usage: cargo bench --workspace --profile load --bench bench -- NAME...\n\n".to_owned();
     text.extend(BENCHMARKS.iter().map(|(name, _, description)| format!("  {name:<11} {description}\n")));
     text + "\nThe names in parentheses are optional environment variables.\n"
 }

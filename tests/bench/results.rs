@@ -15,7 +15,7 @@ fn is_partial() -> bool {
 }
 
 fn stored(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/bench/results").join(file)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("bench/results").join(file)
 }
 
 /// The path of a stored result. During a partial run, a partial result takes precedence.
@@ -26,7 +26,7 @@ pub fn latest(file: &str) -> PathBuf {
 /// The path to write a generated document to, given its path in the repository. During a partial run,
 /// that is a preview below `target/`.
 pub fn document(file: &str) -> PathBuf {
-    if is_partial() { scratch(&file.replace('/', "-")) } else { Path::new(env!("CARGO_MANIFEST_DIR")).join(file) }
+    if is_partial() { scratch(&file.replace('/', "-")) } else { tidy::root().join(file) }
 }
 
 /// The path of a file below `target/`, whose directory is created if necessary.

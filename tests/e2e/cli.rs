@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-const BRAMBLE: &str = env!("CARGO_BIN_EXE_bramble");
+const BRAMBLE: &str = env!("CARGO_BIN_EXE_bramble-under-test");
 
 /// The binary under another name.
 fn linked(dir: &Path, name: &str) -> PathBuf {

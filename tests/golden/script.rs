@@ -15,7 +15,7 @@ pub trait Runner {
 
 /// Runs every script in `tests/golden/scripts/<suite>`, each with a new runner.
 pub fn run_scripts<S: Runner>(suite: &str, new: impl Fn() -> S) {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/scripts").join(suite);
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/scripts").join(suite);
     let mut scripts: Vec<PathBuf> = std::fs::read_dir(&dir).expect("scripts").map(|entry| entry.expect("entry").path()).collect();
     scripts.sort();
     assert!(!scripts.is_empty(), "no scripts in {}", dir.display());

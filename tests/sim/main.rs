@@ -132,7 +132,7 @@ fn check_seeds<P: Simulation>(first: u64, seeds: u64) -> Coverage {
         let (_, trace, _) = run_seed::<P>(seed, true).0.finish();
         trace[trace.len().saturating_sub(env_number("TRACE", 200) as usize)..].iter().for_each(|line| println!("{line}"));
         panic!(
-            "seed {seed}: {why}\nreplay it with `SEED={seed} SEEDS=1 cargo test --test sim -- --ignored --nocapture` (the first seed was {first})"
+            "seed {seed}: {why}\nreplay it with `SEED={seed} SEEDS=1 cargo test --workspace --test sim -- --ignored --nocapture` (the first seed was {first})"
         );
     }
     coverage

@@ -5,7 +5,7 @@ use std::process::Command;
 
 /// The path of a fixture.
 pub fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/fixtures").join(name)
 }
 
 /// The contents of `NAME.txt`: a dump of the data, as served by the binary that wrote the fixture.

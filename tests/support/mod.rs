@@ -50,8 +50,8 @@ pub fn oracle(name: &str) -> PathBuf {
         _ => "kube",
     };
     let path = match measure::env_var("KUBE_BIN") {
-        Some(dir) if part == "kube" => std::path::absolute(dir).unwrap().join(name),
-        _ => PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/bin").join(name),
+        Some(dir) if part == "kube" => tidy::root().join(dir).join(name),
+        _ => PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("oracle/bin").join(name),
     };
     assert!(path.is_file(), "{} is missing; build it with: tests/oracle/build.sh {part}", path.display());
     path
@@ -62,9 +62,10 @@ pub fn is_etcd() -> bool {
     under_test().file_name().is_some_and(|name| name == "etcd")
 }
 
-/// The path of the server under test.
+/// The path of the server under test. A relative `BRAMBLE_BIN` starts at the root of the repository.
 pub fn under_test() -> PathBuf {
-    std::env::var_os("BRAMBLE_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_bramble")), PathBuf::from)
+    std::env::var_os("BRAMBLE_BIN")
+        .map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_bramble-under-test")), |path| tidy::root().join(path))
 }
 
 /// The binary of a release, which `RELEASED_BIN` names.

@@ -8,7 +8,6 @@ mod reports;
 mod tables;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use super::samples::{Generator, Samples};
 use super::store::Store;
@@ -60,7 +59,7 @@ pub fn run() -> Missed {
         k3s_switch: Samples::stored(wear::switch::NAME),
     };
     for file in FILES {
-        let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
+        let text = std::fs::read_to_string(tidy::root().join(file)).unwrap();
         let path = results::document(file);
         std::fs::write(&path, rewrite(&text, &measured)).unwrap();
         println!("wrote {}", path.display());

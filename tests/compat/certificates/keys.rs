@@ -204,7 +204,7 @@ fn generate_p521() -> (Vec<u8>, Vec<u8>) {
 }
 
 fn load_rsa(bits: u32) -> (Vec<u8>, Vec<u8>) {
-    let path = format!("{}/tests/compat/certificates/rsa_keys/rsa{bits}.pem", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/compat/certificates/rsa_keys/rsa{bits}.pem", env!("CARGO_MANIFEST_DIR"));
     let pkcs8 = PrivatePkcs8KeyDer::from_pem_file(path).unwrap().secret_pkcs8_der().to_vec();
     let fields = children(&pkcs8);
     let public = sequence(&[fields[1], &bit_string(&sequence(&children(content(fields[2]))[1..3]))]);

@@ -244,7 +244,7 @@ impl Failure {
 }
 
 fn kept_cases() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/differential/kept");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/differential/kept");
     let mut files: Vec<PathBuf> = std::fs::read_dir(folder).expect("kept cases").map(|entry| entry.unwrap().path()).collect();
     files.sort();
     files

@@ -118,7 +118,7 @@ fn stored_names(server: &Server, bramble: &Etcdctl) -> Vec<String> {
 /// Runs Go in the module that pins Kubernetes, and returns its output. The settings are those of `tests/oracle/build.sh`, so
 /// that its compiled packages are reused.
 fn go(args: &[&str]) -> String {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/oracle/kube");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("oracle/kube");
     let output = Command::new("go").args(args).current_dir(dir).env("CGO_ENABLED", "0").env("GOFLAGS", "-trimpath").output();
     let output = output.expect("go is installed");
     assert!(output.status.success(), "go {args:?} failed: {}", String::from_utf8_lossy(&output.stderr));

@@ -32,7 +32,7 @@ impl Recorded {
         let library = dir.path().join("record.so");
         let record = dir.path().join("record");
         let program = dir.path().join("bramble");
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/durability/syncs/record.c");
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("durability/syncs/record.c");
         let mut compile = std::process::Command::new("cc");
         compile.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
         assert!(compile.status().unwrap().success());
@@ -42,7 +42,7 @@ impl Recorded {
             "#!/bin/sh\nLD_PRELOAD={} SYNCS={} exec {} \"$@\"\n",
             library.display(),
             record.display(),
-            env!("CARGO_BIN_EXE_bramble")
+            env!("CARGO_BIN_EXE_bramble-under-test")
         );
         std::fs::write(&program, script).unwrap();
         std::fs::set_permissions(&program, PermissionsExt::from_mode(0o700)).unwrap();

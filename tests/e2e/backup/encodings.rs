@@ -6,10 +6,10 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use super::*;
 use crate::support::dataset::dump;
 
-pub const IDENTITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/age-identity.txt");
+pub const IDENTITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/fixtures/age-identity.txt");
 /// The public key of [`IDENTITY`].
 pub const RECIPIENT: &str = "age1gdh8dv0mu63gpkrck69y7hsaljanqnaptrf53a33eupydtyhlyaq9xlg98";
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/attachments1.db.gz.age");
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/fixtures/attachments1.db.gz.age");
 
 fn save(server: &Server, name: &str, flags: &[&str]) -> Snapshot {
     let dir = TempDir::new().unwrap();

@@ -112,7 +112,7 @@ fn mistyped_commands_fail_and_suggest_the_nearest() {
         ("member re\x1b", r#"unknown command "re\x1b" for "bramble member""#),
         ("registry nonsense", r#"unknown command "nonsense" for "bramble registry""#),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bramble"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_bramble-under-test"));
         command.env_clear().args(line.split(' '));
         let output = Running::start(command, "").finish();
         assert_eq!((output.code, output.stderr.lines().next()), (Some(1), Some(&*format!("Error: {expected}"))));

@@ -1,7 +1,7 @@
 //! Databases that kine 0.17.6 wrote, each with a dump of what kine served from it. To write them again:
 //!
 //! ```sh
-//! tests/oracle/build.sh kine && cargo test --test tests -- --ignored migrate::fixtures::write_fixtures
+//! tests/oracle/build.sh kine && cargo test --workspace --test tests -- --ignored migrate::fixtures::write_fixtures
 //! ```
 
 use std::fs::{self, File};
@@ -57,7 +57,7 @@ pub fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/migrate/kine").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/migrate/kine").join(name)
 }
 
 fn pack(file: &Path, name: &str) {

@@ -9,7 +9,7 @@ use crate::support::{Client, Server, under_test};
 
 fn run_script(from: &str, to: &Server) -> Output {
     let mut command = Command::new("sh");
-    command.args([concat!(env!("CARGO_MANIFEST_DIR"), "/docs/moving.sh"), from, &to.url()]).env("CLIENT", under_test());
+    command.args([concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/moving.sh"), from, &to.url()]).env("CLIENT", under_test());
     Running::start(command, "").finish()
 }
 

@@ -9,7 +9,7 @@ use super::history::{assert_same, dump};
 use super::{assert_refused, migrate, migrated};
 use crate::support::Server;
 
-const IDENTITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/age-identity.txt");
+const IDENTITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/fixtures/age-identity.txt");
 /// The public key of [`IDENTITY`].
 const RECIPIENT: &str = "age1gdh8dv0mu63gpkrck69y7hsaljanqnaptrf53a33eupydtyhlyaq9xlg98";
 

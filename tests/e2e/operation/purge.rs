@@ -5,8 +5,8 @@ use std::path::Path;
 
 use super::site::Site;
 
-const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands/board/machine/paths.rs");
-const POSTRM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/package/deb/postrm");
+const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/commands/board/machine/paths.rs");
+const POSTRM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../package/deb/postrm");
 
 /// The backups may be the last copy of the data.
 const BACKUPS: &str = "/var/lib/bramble-backups";

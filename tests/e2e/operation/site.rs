@@ -15,7 +15,7 @@ pub const UNCHANGED: &str = "Nothing was changed";
 /// A refusal says this if its cause is another command.
 pub const UNFINISHED: &str = "has not finished";
 
-const K3S: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/operation/k3s.sh");
+const K3S: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/operation/k3s.sh");
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A status that asks for more commands than this leads in a circle.
 const MAX_STEPS: usize = 4;

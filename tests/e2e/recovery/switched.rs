@@ -73,7 +73,7 @@ fn system_interrupted_switch_is_rolled_back() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_fixtures() {
-    let kine = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/migrate/kine/clean.db.gz");
+    let kine = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/migrate/kine/clean.db.gz");
     for (fixture, on_bramble, code) in [(SWITCHED, WRITE, 0), (INTERRUPTED, "kill -9 $1", 128 + 9)] {
         let board = Board::with_disk(Boards::boot_with(1, &released(), None).unwrap());
         board.0.sh(&format!("enter pi1 'mkdir -p $(dirname {DATABASE}); gunzip >{DATABASE}' <'{kine}'")).success();

@@ -153,7 +153,9 @@ impl Sandbox {
         let mut command = Command::new(env!("CARGO"));
         command.args(["test", "--locked", "--workspace", "--no-run", "--message-format=json-render-diagnostics"]);
         match target {
-            Target::Lib => command.args(["--profile", "dev", "--lib", "--exclude=bramble-commands"]),
+            Target::Lib => {
+                command.args(["--profile", "dev", "--lib", "--exclude=bramble", "--exclude=bramble-commands", "--exclude=tidy"])
+            }
             Target::Tests => command.args(["--test", "tests"]),
             Target::Sim => command.args(["--test", "sim"]),
         };

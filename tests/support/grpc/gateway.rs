@@ -70,7 +70,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
 /// `HashKVRequest` as `HashKvRequest`.
 pub fn descriptor(name: &str) -> MessageDescriptor {
     static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/core/pb");
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/core/pb");
         let files = ["rpc.proto", "auth_rpc.proto", "lock.proto", "election.proto", "health.proto"];
         let files = protox::compile(files, [folder]).expect("the build compiled the same files");
         DescriptorPool::from_file_descriptor_set(files).expect("the descriptor set is complete")

@@ -23,11 +23,8 @@ use crate::support::random::Random;
 
 pub use requests::KEYS;
 
-const JWT: &str = concat!(
-    "--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key=",
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/compat/differential/jwt.key"
-);
+const JWT: &str =
+    concat!("--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key=", env!("CARGO_MANIFEST_DIR"), "/compat/differential/jwt.key");
 
 /// The kind of step that a case favours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

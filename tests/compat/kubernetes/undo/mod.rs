@@ -20,7 +20,7 @@ use crate::support::requests::*;
 use crate::support::wait::until;
 use crate::support::{Etcdctl, Server, Version, http};
 
-const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/kubernetes/undo/chart");
+const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/kubernetes/undo/chart");
 /// Each is the name of a release, its namespace and its API group, and says how it is lost.
 const RELEASES: [&str; 3] = ["namespace", "uninstall", "definition"];
 /// Longer than the periods of the garbage collector and of the allocators' repair.

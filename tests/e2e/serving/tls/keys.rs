@@ -21,7 +21,7 @@ const ACCEPTED: [&str; 13] = [
 ];
 
 fn key_file(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/e2e/serving/tls/key_files/{name}.pem"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("e2e/serving/tls/key_files/{name}.pem"))
 }
 
 /// Serves each key in turn. etcdctl trusts only that key's certificate, so it fails if the server

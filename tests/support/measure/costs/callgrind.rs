@@ -109,7 +109,7 @@ impl Names {
 /// Maps a source path to a file below `src/core/` or to the name of a library.
 fn origin(path: &str) -> String {
     let dependency = Regex::new(r"/registry/src/[^/]+/([A-Za-z0-9_-]+?)-\d").unwrap();
-    let ours = Regex::new(&format!(r"^(?:{}/|bramble/)?src/(?:core/)?(.+)$", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let ours = Regex::new(&format!(r"^(?:{}/|bramble/)?src/(?:core/)?(.+)$", tidy::root().display())).unwrap();
     let file = path.rsplit('/').next().unwrap_or_default();
     if path.contains("/dlmalloc-") || path.contains("src/core/host/heap") {
         MALLOC.to_owned()

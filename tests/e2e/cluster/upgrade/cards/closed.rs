@@ -76,7 +76,7 @@ fn system_record_in_a_backup_closes_a_new_card() {
 #[test]
 #[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
 fn write_fixture() {
-    let kine = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/migrate/kine/clean.db.gz");
+    let kine = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/migrate/kine/clean.db.gz");
     let boards = Boards::boot_with(1, &released(), None).unwrap();
     add_k3s(&boards, 1);
     boards.sh(&format!("enter pi1 './k3s install --disable=traefik; gunzip >{SERVER_DIR}/db/state.db' <'{kine}'")).success();
