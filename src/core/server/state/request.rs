@@ -8,6 +8,7 @@ use prost::encoding::{WireType, encode_key, encoded_len_varint, key_len};
 use super::command::Command;
 use crate::auth::{AuthChange, Caller};
 use crate::error::Fault;
+use crate::mvcc::Revision;
 use crate::pb::etcdserverpb::{InternalRaftRequest, MemberUpdateRequest, RequestHeader, TxnRequest};
 use crate::pb::field::write_varint;
 use crate::raft::MemberId;
@@ -137,6 +138,9 @@ impl Request {
             |why: &str| Fault::new(format!("cannot decode a log entry ({why}): it may have been written by a newer bramble"));
         let entry = InternalRaftRequest::decode(data.clone()).map_err(|e| unreadable(&e.to_string()))?;
         let RequestHeader { id, username, auth_revision, requires_root } = entry.header.unwrap_or_default();
+        if entry.skip_revisions.is_some_and(|skip| skip.at_least > Revision::MAIN_MAX) {
+            return Err(unreadable("its revision is out of range"));
+        }
         let mut bypasses_alarm = false;
         let command = entry
             .put
@@ -228,5 +232,13 @@ mod tests {
         }
         assert!(Request::decode(Bytes::from_static(b"\xff")).is_err());
         assert!(Request::decode(Bytes::new()).is_err());
+    }
+
+    #[test]
+    fn skip_beyond_the_last_revision_is_rejected() {
+        for (at_least, is_valid) in [(Revision::MAIN_MAX, true), (Revision::MAIN_MAX + 1, false), (i64::MAX, false)] {
+            let skip = Command::SkipRevisions(SkipRevisionsRequest { count: 1, compact: false, at_least });
+            assert_eq!(Request::decode(Request::internal(skip).encode(0)).is_ok(), is_valid, "{at_least}");
+        }
     }
 }
