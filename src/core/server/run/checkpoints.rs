@@ -145,6 +145,16 @@ impl Checkpoints {
         is_worthwhile
     }
 
+    /// The last entry that the checkpoint covers.
+    pub fn written(&self) -> Index {
+        self.written.index
+    }
+
+    /// The last entry that is durable.
+    pub fn synced(&self) -> Index {
+        self.synced
+    }
+
     /// The index after which the checkpoint on disk needs the WAL, if this process wrote it.
     pub fn written_kept(&self) -> Option<Index> {
         self.written_kept
@@ -235,8 +245,8 @@ impl Checkpoints {
             return;
         }
         let now = self.shared.host.clock.now();
-        debug_assert!(applied.index <= self.synced, "the checkpoint at {applied} is ahead of the WAL, at {}", self.synced);
-        debug_assert!(applied.index >= self.written.index, "the checkpoint has moved back from {} to {applied}", self.written);
+        assert!(applied.index <= self.synced, "the checkpoint at {applied} is ahead of the WAL, at {}", self.synced);
+        assert!(applied.index >= self.written.index, "the checkpoint has moved back from {} to {applied}", self.written);
         self.running = false;
         self.written = applied;
         self.written_kept = Some(self.kept);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::vec::IntoIter;
 
 use super::EventLoop;
+use super::invariants::Watermarks;
 use crate::error::{Error, Fault};
 use crate::metrics;
 use crate::net::poller::wakeups::{Target, WakeBatch};
@@ -173,6 +174,14 @@ impl EventLoop {
                 results.push((responder, result));
             }
         }
+        self.watermarks.advance(Watermarks {
+            checkpointed: self.checkpoints.written(),
+            synced: self.checkpoints.synced(),
+            applied: self.applied.index,
+            committed: self.core.committed(),
+            last: self.core.last().index,
+            revision: batch.revision(),
+        });
         let outcome = batch.finish();
         if outcome.alarm_applied {
             shared.admission.on_alarm_applied();
@@ -245,6 +254,8 @@ impl EventLoop {
         self.shared.state.install(state);
         self.shared.state.auth.add_tokens(&tokens, self.shared.host.clock.now());
         self.shared.hub.on_snapshot_installed(revision);
+        // This is a peer's data, and is lower than the revision here if the two members have diverged.
+        self.watermarks.revision = revision;
         // The snapshot came with its own checkpoint, so no change is pending.
         self.applier = Applier::default();
         self.on_members_changed();

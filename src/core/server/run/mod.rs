@@ -19,6 +19,7 @@ mod failover;
 mod forwarding;
 mod heap_trim;
 mod history;
+mod invariants;
 mod leadership;
 mod leases;
 mod persisting;
@@ -60,6 +61,7 @@ use failover::Failover;
 use forwarding::{Forwarding, PeerRequest};
 use heap_trim::HeapTrim;
 use history::HistoryRecorder;
+use invariants::Watermarks;
 use leadership::LeaderState;
 use leases::RevokeWaiters;
 use persisting::Persisting;
@@ -89,6 +91,8 @@ pub(super) struct EventLoop {
     applied: LogId,
     /// The last entry that the WAL held at startup.
     recovered: LogId,
+    /// As of the last applied batch.
+    watermarks: Watermarks,
 
     // Requests in flight.
     proposals: Proposals,
@@ -157,6 +161,7 @@ impl EventLoop {
             applier: Applier::default(),
             applied,
             recovered: core.last(),
+            watermarks: Watermarks { revision: shared.state.store.current(), ..Watermarks::default() },
             proposals: Proposals::new(shared.clone(), settings.relaxed.as_ref().map(|(policy, _)| policy.clone())),
             forwarding: Forwarding::default(),
             reads: Reads::default(),

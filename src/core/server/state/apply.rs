@@ -246,6 +246,11 @@ impl ApplyBatch<'_> {
         self.batch.is_full()
     }
 
+    /// The store's revision after the entries so far.
+    pub fn revision(&self) -> i64 {
+        self.batch.current()
+    }
+
     /// Releases the store to readers.
     pub fn finish(self) -> BatchOutcome {
         BatchOutcome {
