@@ -25,7 +25,7 @@ use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
 use bramble_core::config::Tls;
-use bramble_core::grpc::Code;
+use bramble_core::grpc::{Code, Status};
 use bytes::Bytes;
 use connection::DialError;
 pub use connection::{CallId, Connection, REQUIRE_LEADER};
@@ -62,6 +62,19 @@ pub enum Failure {
     Lost(String),
     /// The [`Options`] are invalid.
     Options(String),
+}
+
+impl Failure {
+    /// Whether the server has responded with `error`.
+    pub(crate) fn is(&self, error: impl Into<Status>) -> bool {
+        matches!(self, Failure::Status { message, .. } if reports(message, error))
+    }
+}
+
+/// Whether a server's `message` stands for `error`. Many errors share a gRPC code, so etcd's protocol identifies them by their
+/// text. A watch's cancel reason has the code in front of that.
+fn reports(message: &str, error: impl Into<Status>) -> bool {
+    message.ends_with(&*error.into().message)
 }
 
 impl fmt::Display for Failure {

@@ -1,17 +1,10 @@
 //! Obtains the authentication token, and decides when to renew it. The rules are those of etcd's Go
-//! client, which recognises the errors by their text.
+//! client.
 
+use bramble_core::auth::AuthError;
 use bramble_core::grpc::Code;
 
-use super::{Connection, Credentials, Failure};
-
-const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-/// The token has expired, or the member has restarted.
-const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
-/// The request had no token: authentication was enabled after the login.
-const NO_TOKEN: &str = "etcdserver: user name is empty";
-/// Users or roles changed after the token was issued, or while the request was in flight.
-const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
+use super::{Connection, Credentials, Failure, reports};
 
 /// Most retries of one request. A new token is rejected only if users or roles change
 /// again at once, and each renewal costs the server a bcrypt check.
@@ -46,7 +39,7 @@ impl Token {
             connection.set_token(String::new());
             *self = Token::Known(match connection.authenticate(name, password).await {
                 Ok(token) => token,
-                Err(Failure::Status { message, .. }) if message == AUTH_NOT_ENABLED => String::new(),
+                Err(failure) if failure.is(AuthError::NotEnabled) => String::new(),
                 Err(Failure::Status { code: Code::Unavailable, message }) => return Err(Failure::Lost(message)),
                 Err(failure) => return Err(failure),
             });
@@ -60,12 +53,12 @@ impl Token {
     /// Discards the token if the error `message` rejects it. Returns whether to send the request
     /// again, which is safe because a server executes no request that it rejects in this way.
     pub(super) fn on_error(&mut self, credentials: &Credentials, message: &str, renewals: &mut Renewals) -> bool {
-        // A watch's cancel reason has the gRPC code in front of the text.
-        let is_any_of = |errors: &[&str]| errors.iter().any(|error| message.ends_with(error));
+        let is_any_of = |errors: &[AuthError]| errors.iter().any(|error| reports(message, *error));
         let is_curable = match credentials {
-            Credentials::User(..) => is_any_of(&[INVALID_TOKEN, NO_TOKEN, OLD_REVISION]),
+            // A request has no user if authentication was enabled after the login.
+            Credentials::User(..) => is_any_of(&[AuthError::InvalidToken, AuthError::UserEmpty, AuthError::OldRevision]),
             // The identity from a client certificate gets the current revision with each request.
-            Credentials::None => is_any_of(&[OLD_REVISION]),
+            Credentials::None => is_any_of(&[AuthError::OldRevision]),
             Credentials::Token(_) => false,
         };
         if !is_curable || renewals.0 == MAX_RENEWALS {
@@ -80,6 +73,10 @@ impl Token {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
+    const NO_TOKEN: &str = "etcdserver: user name is empty";
+    const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
 
     /// The number of retries of a request that always fails with `message`.
     fn retries(credentials: &Credentials, message: &str) -> usize {

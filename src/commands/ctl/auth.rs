@@ -1,5 +1,6 @@
 //! `auth enable|disable|status`
 
+use bramble_core::auth::AuthError;
 use bramble_core::pb::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest,
 };
@@ -13,14 +14,14 @@ use crate::frontend::session::{Session, call_and_show};
 pub fn enable(line: &CommandLine) -> Result<(), Exit> {
     line.require_no_args("auth enable command does not accept any arguments")?;
     let mut session = Session::open(line)?;
-    match session.call(&AuthEnableRequest {}) {
+    match session.try_call(&AuthEnableRequest {}) {
         Ok(_) => {}
-        Err(exit) if exit.text == "etcdserver: root user does not have root role" => {
+        Err(failure) if failure.is(AuthError::RootRoleMissing) => {
             session.call(&AuthRoleAddRequest { name: ROOT_NAME.into() })?;
             session.call(&AuthUserGrantRoleRequest { user: ROOT_NAME.into(), role: ROOT_NAME.into() })?;
             session.call(&AuthEnableRequest {})?;
         }
-        Err(exit) => return Err(exit),
+        Err(failure) => return Err(failure.into()),
     }
     session.out.line("Authentication Enabled");
     session.out.flush()

@@ -107,7 +107,12 @@ impl Session {
 
     /// Sends a request and waits up to `--command-timeout` for the response.
     pub fn call<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Exit> {
-        Ok(self.client.call_blocking(request, Some(self.timeout))?)
+        Ok(self.try_call(request)?)
+    }
+
+    /// Like [`Session::call`], for a caller that handles some failures.
+    pub fn try_call<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Failure> {
+        self.client.call_blocking(request, Some(self.timeout))
     }
 
     /// Sends a request whose duration grows with the store. The default `--command-timeout` only limits reaching the server.

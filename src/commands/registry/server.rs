@@ -1,5 +1,6 @@
 //! Reads from a server: linearizably while its cluster has a quorum, and otherwise from the member's own copy, with a warning.
 
+use bramble_core::error::Error;
 use bramble_core::grpc::Code;
 use bramble_core::pb::etcdserverpb::request_op::Request;
 use bramble_core::pb::etcdserverpb::response_op::Response;
@@ -24,7 +25,7 @@ impl Server {
     /// Connects, and asks whether the member has a leader. That spares the first read a timeout.
     pub fn open(line: &CommandLine) -> Result<Server, Exit> {
         let mut server = Server { session: Session::open(line)?, may_be_stale: false, pinned_revision: None };
-        match server.session.client.call_blocking(&StatusRequest {}, Some(server.session.timeout)) {
+        match server.session.try_call(&StatusRequest {}) {
             Ok(status) if status.is_learner => server.allow_stale_reads("is a learner"),
             Ok(status) if status.leader == 0 => server.allow_stale_reads("has no leader"),
             // The user may lack the permission for this request.
@@ -36,7 +37,7 @@ impl Server {
 
     /// Reads a range.
     pub fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Exit> {
-        let Some(pinned) = self.pinned_revision else { return self.read(request) };
+        let Some(pinned) = self.pinned_revision else { return Ok(self.read(request)?) };
         let revision = if request.revision > 0 { request.revision } else { pinned };
         let mut response = self.read(&RangeRequest { revision, ..request.clone() })?;
         response.header.get_or_insert_default().revision = pinned;
@@ -44,28 +45,28 @@ impl Server {
     }
 
     /// If a linearizable read times out but a local one works, this and all later reads are local.
-    fn read(&mut self, request: &RangeRequest) -> Result<RangeResponse, Exit> {
+    fn read(&mut self, request: &RangeRequest) -> Result<RangeResponse, Failure> {
         let local = RangeRequest { serializable: true, ..request.clone() };
         if self.may_be_stale {
-            return self.session.call(&local);
+            return self.session.try_call(&local);
         }
-        match self.session.client.call_blocking(request, Some(self.session.timeout)) {
+        match self.session.try_call(request) {
             Err(
                 Failure::TimedOut { because: None } | Failure::Status { code: Code::Unavailable | Code::DeadlineExceeded, .. },
             ) => {
-                let response = self.session.call(&local)?;
+                let response = self.session.try_call(&local)?;
                 self.allow_stale_reads("did not reach a quorum in time");
                 Ok(response)
             }
-            result => Ok(result?),
+            result => result,
         }
     }
 
     /// Whether `key` can no longer be read at `revision`.
     pub(super) fn is_compacted(&mut self, key: &str, revision: i64) -> Result<bool, Exit> {
-        match self.range(&RangeRequest { key: key.to_owned().into(), revision, ..RangeRequest::default() }) {
-            Err(exit) if exit.text.ends_with("required revision has been compacted") => Ok(true),
-            result => result.map(|_| false),
+        match self.read(&RangeRequest { key: key.to_owned().into(), revision, ..RangeRequest::default() }) {
+            Err(failure) if failure.is(Error::Compacted) => Ok(true),
+            result => Ok(result.map(|_| false)?),
         }
     }
 
@@ -88,7 +89,7 @@ impl Server {
         let local = requests.iter().map(|request| RangeRequest { serializable: true, ..request.clone() });
         let success = local.map(|request| RequestOp { request: Some(Request::RequestRange(request)) }).collect();
         let request = TxnRequest { success, ..TxnRequest::default() };
-        let response = self.session.client.call_blocking(&request, Some(self.session.timeout)).ok()?;
+        let response = self.session.try_call(&request).ok()?;
         let range = |op: ResponseOp| if let Some(Response::ResponseRange(range)) = op.response { Some(range) } else { None };
         response.responses.into_iter().map(range).collect()
     }

@@ -10,6 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bramble_core::config::{Tls, Url};
+use bramble_core::error::Error;
 use bramble_core::net::reach;
 use bramble_core::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
@@ -201,14 +202,14 @@ impl Quorum {
                 }
                 Err(failure) => Err(failure),
             };
-            let Err(why) = outcome.map_err(describe) else { continue };
+            let Err(why) = outcome else { continue };
             let (timeout, remedy) = match &current {
-                Some(MemberChange::Promote(_)) if why.contains("in sync") => (CATCH_UP_TIMEOUT, SEE_LOG),
-                _ if why.contains("too many learner") => (CHANGE_TIMEOUT, "let the other learner finish, or remove it"),
+                Some(MemberChange::Promote(_)) if why.is(Error::LearnerNotReady) => (CATCH_UP_TIMEOUT, SEE_LOG),
+                _ if why.is(Error::TooManyLearners) => (CHANGE_TIMEOUT, "let the other learner finish, or remove it"),
                 _ => (CHANGE_TIMEOUT, "start or replace the members that are down"),
             };
             if since.elapsed() > timeout {
-                return Err(failure(format!("cannot change the members: {why}"))
+                return Err(failure(format!("cannot change the members: {}", describe(why)))
                     .remedy(format!("To continue, {remedy}, and run this again")));
             }
             sleep(RETRY_DELAY);

@@ -124,6 +124,10 @@ impl Client {
                 Ok(mut response) => {
                     let text = read_text(&mut response).unwrap_or_default();
                     let refusal = Refusal::new(&response, &text);
+                    if matches!(method, Method::Delete) && refusal.is_missing_upload() {
+                        // As with an object, the deletion of something that is gone succeeds.
+                        return Ok(Response::new(Body::builder().data("")));
+                    }
                     (refusal.is_transient(), refusal.explain(&self.endpoint, host::unix_time()))
                 }
                 Err(error) => {

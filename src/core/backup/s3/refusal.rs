@@ -40,6 +40,11 @@ impl Refusal {
             || self.code == "BadDigest"
     }
 
+    /// Whether the multipart upload has already been completed or aborted.
+    pub fn is_missing_upload(&self) -> bool {
+        self.code == "NoSuchUpload"
+    }
+
     /// `now` is this machine's clock, since 1970.
     pub fn explain(&self, endpoint: &str, now: Duration) -> String {
         let response = format!("{} {}", self.status.as_u16(), self.code);

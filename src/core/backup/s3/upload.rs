@@ -110,8 +110,5 @@ impl Drop for Upload {
 
 /// Discards the parts of an upload, which a server otherwise stores and bills forever.
 pub(super) fn abort(client: &Client, key: &str, id: &str) -> Result<(), String> {
-    match client.text(&client.bucket.abort_multipart_upload(Some(&client.keys), key, id), &[]) {
-        Err(cause) if !cause.contains("NoSuchUpload") => Err(cause),
-        _ => Ok(()),
-    }
+    client.text(&client.bucket.abort_multipart_upload(Some(&client.keys), key, id), &[]).map(drop)
 }
