@@ -16,8 +16,16 @@ pub(crate) struct CommandError {
     code: u8,
     pub cause: String,
     outcome: Outcome,
-    /// A sentence, or a clause in lower case that is printed directly after the cause.
-    remedy: Option<String>,
+    remedy: Option<Remedy>,
+}
+
+/// The operator's next step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Remedy {
+    /// Follows the cause, after a colon.
+    Clause(String),
+    /// Ends the message.
+    Sentence(String),
 }
 
 /// The state of the board after a failure.
@@ -41,9 +49,14 @@ pub(crate) fn misuse(cause: impl Into<String>) -> CommandError {
 }
 
 impl CommandError {
-    /// Names the next step, unless a step that knows the cause better has done so.
-    pub fn remedy(self, remedy: impl Into<String>) -> CommandError {
-        CommandError { remedy: self.remedy.or(Some(remedy.into())), ..self }
+    /// Names the next step in a sentence, unless a step that knows the cause better has done so.
+    pub fn remedy(self, sentence: impl Into<String>) -> CommandError {
+        CommandError { remedy: self.remedy.or(Some(Remedy::Sentence(sentence.into()))), ..self }
+    }
+
+    /// Like [`CommandError::remedy`], with a clause that directly follows the cause.
+    pub fn hint(self, clause: impl Into<String>) -> CommandError {
+        CommandError { remedy: self.remedy.or(Some(Remedy::Clause(clause.into()))), ..self }
     }
 
     /// Describes the state in which the failure has left the board.
@@ -72,8 +85,8 @@ impl fmt::Display for CommandError {
             Outcome::Changed(sentence) => format!(". {sentence}"),
         };
         match &self.remedy {
-            Some(clause) if clause.starts_with(char::is_lowercase) => write!(f, "{cause}: {clause}{outcome}"),
-            Some(sentence) => write!(f, "{cause}{outcome}. {sentence}"),
+            Some(Remedy::Clause(clause)) => write!(f, "{cause}: {clause}{outcome}"),
+            Some(Remedy::Sentence(sentence)) => write!(f, "{cause}{outcome}. {sentence}"),
             None => write!(f, "{cause}{outcome}"),
         }
     }
@@ -106,7 +119,8 @@ mod tests {
         let full = || failure("the disk is full");
         for (error, expected) in [
             (full().remedy("Run: df").unchanged(), "the disk is full. Nothing was changed. Run: df"),
-            (full().remedy("free it").outcome("k3s runs"), "the disk is full: free it. k3s runs"),
+            (full().hint("free it").outcome("k3s runs"), "the disk is full: free it. k3s runs"),
+            (full().remedy("k3s can free it"), "the disk is full. k3s can free it"),
             (full().remedy("Free it").unchanged().within("on a,").remedy("Repeat this"), "on a, the disk is full. Free it"),
         ] {
             assert_eq!(Exit::from(error), Exit::error(expected));

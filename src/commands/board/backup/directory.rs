@@ -26,7 +26,7 @@ pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf>
     let own = config.wal_dir.iter().chain([&config.data_dir]).filter_map(|dir| fs::canonicalize(dir).ok());
     if let Some(dir) = own.chain(UNUSABLE.map(PathBuf::from)).find(|dir| path.starts_with(dir)) {
         return Err(
-            failure(format!("the service cannot keep backups below {}", dir.display())).remedy("use a directory below /mnt")
+            failure(format!("the service cannot keep backups below {}", dir.display())).hint("use a directory below /mnt")
         );
     }
     check_value(&path.to_string_lossy(), "the directory's path")?;
@@ -104,7 +104,7 @@ fn give(path: &Path, owner: Owner) {
 fn resolve(given: &Path) -> Result<PathBuf> {
     let within_parent = || Some(fs::canonicalize(parent(given)).ok()?.join(given.file_name()?));
     let path = fs::canonicalize(given).ok().or_else(within_parent);
-    path.ok_or_else(|| failure(format!("{} does not exist", parent(given).display())).remedy("mount or create it"))
+    path.ok_or_else(|| failure(format!("{} does not exist", parent(given).display())).hint("mount or create it"))
 }
 
 /// Whether the service may own `dir`: it is missing, it has backups and nothing else, or it is an empty [`SUBDIRECTORY`].

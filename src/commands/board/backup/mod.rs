@@ -169,7 +169,7 @@ fn running_service(operation: &Operation) -> Result<Service> {
         }
     } else if !service.found.is_running() {
         return Err(
-            failure("bramble.service takes the backups, and it is not running").remedy("run `sudo systemctl start bramble`")
+            failure("bramble.service takes the backups, and it is not running").hint("run `sudo systemctl start bramble`")
         );
     }
     Service::inspect()

@@ -35,14 +35,14 @@ pub struct Activation {
 /// Returns the plan, or the reason for a refusal.
 pub fn decide(facts: &BackupFacts) -> Result<Activation> {
     if facts.is_in_force && facts.unmounted.is_some() {
-        return Err(failure("backups already go there, but the disk is missing").remedy("mount it"));
+        return Err(failure("backups already go there, but the disk is missing").hint("mount it"));
     }
     if facts.is_in_force {
         return Ok(Activation { restarts: false, risks: Vec::new() });
     }
     if !facts.has_leader {
         return Err(
-            failure("the cluster has no leader, so a restarted member would not serve").remedy("start the other boards first")
+            failure("the cluster has no leader, so a restarted member would not serve").hint("start the other boards first")
         );
     }
     let unmounted = facts.unmounted.iter().map(|dir| {

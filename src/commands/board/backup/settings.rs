@@ -150,9 +150,7 @@ fn restart(service: &Service) -> Result<()> {
 fn read_ca(file: &Path) -> Result<(PathBuf, String)> {
     let text = folder::read(file)?;
     if text.contains("PRIVATE KEY") {
-        return Err(
-            failure(format!("{} holds a private key", file.display())).remedy("name a file with only the CA's certificate")
-        );
+        return Err(failure(format!("{} holds a private key", file.display())).hint("name a file with only the CA's certificate"));
     }
     Ok((Path::new(KEPT.variables).with_file_name(format!("ca-{:08x}.crt", crc32c(text.as_bytes()))), text))
 }

@@ -87,7 +87,7 @@ fn copy(from: &DataDir, to: &DataDir, original: &Store) -> Result<()> {
     let copy = Store::of_member(&staging.member)?;
     let last_index = |store: &Store| store.intact().map(|store| store.last_index);
     if !is_copy(original, &copy) || last_index(original) != last_index(&copy) {
-        return Err(failure(format!("the copy in {} differs from the store", to.root.display())).remedy("check the disk"));
+        return Err(failure(format!("the copy in {} differs from the store", to.root.display())).hint("check the disk"));
     }
     // The next start replaces a damaged copy.
     Attachments::load(&from.carried_files()).unwrap_or_default().store(&to.carried_files())?;

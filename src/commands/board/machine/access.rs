@@ -18,7 +18,7 @@ pub const UNUSABLE: [&str; 7] = ["/home", "/root", "/run", "/dev", "/tmp", "/var
 
 /// Fails with `cause` unless this process is root.
 pub fn check_is_root(cause: &str) -> Result<()> {
-    if rustix::process::geteuid().is_root() { Ok(()) } else { Err(failure(cause).remedy("run it with sudo")) }
+    if rustix::process::geteuid().is_root() { Ok(()) } else { Err(failure(cause).hint("run it with sudo")) }
 }
 
 /// The fixed user, if it exists.

@@ -134,8 +134,7 @@ pub fn lock(dir: &Path) -> Result<File> {
     let file = File::open(dir).map_err(|error| Fault::io("open", dir, &error))?;
     match file.try_lock() {
         Err(fs::TryLockError::WouldBlock) => {
-            Err(failure("another `bramble cluster`, `k3s`, `restore`, `disk` or `backup` command is running")
-                .remedy("wait for it"))
+            Err(failure("another `bramble cluster`, `k3s`, `restore`, `disk` or `backup` command is running").hint("wait for it"))
         }
         // Some network file systems cannot lock a directory.
         Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(file),

@@ -169,7 +169,7 @@ impl Quorum {
             Some(member) if member.is_learner => Ok(Some(MemberChange::Promote(id))),
             Some(member) if members.len() == 1 => Ok(peer_url_step(member, this)),
             Some(_) => Ok(None),
-            None => Err(failure(format!("this board's member, {id:x}, has been removed from the cluster")).remedy(SEE_LOG)),
+            None => Err(failure(format!("this board's member, {id:x}, has been removed from the cluster")).hint(SEE_LOG)),
         })
     }
 
@@ -244,9 +244,7 @@ fn announce(step: &MemberChange) -> Result<()> {
         MemberChange::Remove(member) => {
             let Member { id, name, peer_ur_ls, .. } = &**member;
             if peer_ur_ls.iter().any(|url| Url::parse(url).is_ok_and(|url| is_listening(&url.host) == Ok(true))) {
-                return Err(
-                    failure(format!("{name} is still running, and only a dead member is replaced")).remedy("stop it first")
-                );
+                return Err(failure(format!("{name} is still running, and only a dead member is replaced")).hint("stop it first"));
             }
             println_escaped!("Removing the dead member {name} ({id:x}).");
         }

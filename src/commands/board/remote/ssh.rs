@@ -59,7 +59,7 @@ impl Ssh {
     pub fn new(is_enabled: bool, user: Option<&str>) -> Result<Ssh> {
         match user {
             Some(user) if user.contains('/') || !is_plain_word(user) => {
-                Err(misuse(format!("--ssh-user {} is not a user name", quote(user))).remedy("use letters, digits and . _ -"))
+                Err(misuse(format!("--ssh-user {} is not a user name", quote(user))).hint("use letters, digits and . _ -"))
             }
             _ => Ok(Ssh { is_enabled, user: user.map(str::to_owned), ..Ssh::default() }),
         }

@@ -66,7 +66,7 @@ impl Candidate {
             }
             Source::Store(dir) if *dir == service.config.data_dir => Candidate::present_store(present, service),
             Source::Store(dir) => Candidate::other_store(dir, reader).map(Some),
-            Source::Stream(path) => Err(failure(format!("the name of {path:?} is not UTF-8")).remedy("rename the file")),
+            Source::Stream(path) => Err(failure(format!("the name of {path:?} is not UTF-8")).hint("rename the file")),
         }
     }
 

@@ -12,12 +12,12 @@ use crate::terminal::{Plan, Result, misuse};
 pub fn issue(options: &Options, name: &str) -> Result<()> {
     if !is_name(name) {
         return Err(misuse(format!("{} is not a valid client name", quote(name)))
-            .remedy("use up to 64 letters, digits and the characters . _ - @"));
+            .hint("use up to 64 letters, digits and the characters . _ - @"));
     }
     let mut workspace = Workspace::open(options, false)?;
     // A member's certificate has the board's name as its common name, so it would have the rights of this user.
     if workspace.directory.knows_board(name) {
-        return Err(misuse(format!("{name} is the name of a board")).remedy("give the client another name"));
+        return Err(misuse(format!("{name} is the name of a board")).hint("give the client another name"));
     }
     let dir = options.dir.join(folder_name(name));
     if options.consent.dry_run {

@@ -63,9 +63,7 @@ impl<'a> Workspace<'a> {
             return Ok(Workspace { options, directory: Directory::default(), lock });
         }
         let (record, None) = Record::read(dir)? else {
-            return Err(
-                failure(format!("{} is a board's folder", dir.display())).remedy("set --out to the directory with the CA")
-            );
+            return Err(failure(format!("{} is a board's folder", dir.display())).hint("set --out to the directory with the CA"));
         };
         let mut directory = read_folders(dir, record)?;
         // A second CA would not match the folders that exist.
@@ -204,5 +202,5 @@ fn check_is_empty(dir: &Path) -> Result<()> {
         return Ok(());
     }
     Err(failure(format!("{} is not empty, and init overwrites nothing, nor does new-ca", dir.display()))
-        .remedy("choose another --out"))
+        .hint("choose another --out"))
 }

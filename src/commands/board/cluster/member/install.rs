@@ -75,7 +75,7 @@ pub fn run(dir: &str, options: &InstallArgs, invocation: &Invocation) -> Result<
 fn check_folder(dir: &Path, options: &InstallArgs) -> Result<Folder> {
     let folder = read_folder(dir)?;
     if options.remove.contains(&folder.board.name) && dir != Path::new(INSTALLED) {
-        return Err(misuse(format!("{} cannot remove itself", folder.board.name)).remedy("use --remove on a board that stays"));
+        return Err(misuse(format!("{} cannot remove itself", folder.board.name)).hint("use --remove on a board that stays"));
     }
     certificates::check(dir)?;
     check_is_this_board(&folder.board).map(|()| folder)
@@ -126,7 +126,7 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
 
 fn read_folder(dir: &Path) -> Result<Folder> {
     let (record, Some(board)) = Record::read(dir)? else {
-        return Err(failure(format!("{} is not a board's folder", dir.display())).remedy("name the one for this board inside it"));
+        return Err(failure(format!("{} is not a board's folder", dir.display())).hint("name the one for this board inside it"));
     };
     let path = dir.join(CA_CERT);
     let ca = certificates::certified_key(&folder::read(&path)?);
@@ -235,7 +235,7 @@ impl Installer<'_> {
         self.write_files()?;
         process.restart_if_outdated(&self.settings, &self.record.roster, &self.service)?;
         let identity = membership::local_identity(&self.service.tls);
-        identity.map_err(|why| failure(format!("this board's member does not respond: {why}")).remedy(SEE_LOG))
+        identity.map_err(|why| failure(format!("this board's member does not respond: {why}")).hint(SEE_LOG))
     }
 
     /// Starts the service with this folder's files. Returns the ids of its member.
@@ -306,7 +306,7 @@ impl Installer<'_> {
                 "this board runs cluster {:x}, but the other boards run {:x}",
                 identity.cluster_id, quorum.view.id
             ))
-            .remedy("run `sudo systemctl stop bramble` and install again"));
+            .hint("run `sudo systemctl stop bramble` and install again"));
         }
         quorum.complete(&self.facts.folder.board, identity.member_id)?;
         peer_urls::update(&mut quorum, &self.record.roster, &self.service.tls)?;

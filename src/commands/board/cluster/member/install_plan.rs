@@ -201,7 +201,7 @@ impl InstallFacts {
         }
         if !board.is_founder && !self.may_found {
             return Err(failure("no other board runs the cluster")
-                .remedy("install or start the first board first, or the one that has the data"));
+                .hint("install or start the first board first, or the one that has the data"));
         }
         match value_of(store) {
             Some(problem) if single.is_none() => Ok((Action::Found, Some(Doubt::GiveUp(problem)))),

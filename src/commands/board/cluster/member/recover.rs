@@ -183,7 +183,7 @@ fn describe_plan(own: &Probe, others: &[Probe]) -> Plan {
 /// Fails if the server has refused the recovery and has restarted as an ordinary member, between two looks at the service.
 fn check_has_recovered(service: &Service) -> Result<()> {
     match probe::one(&service.local_target(), &service.tls) {
-        Ok(own) if own.members.len() > 1 => Err(failure("the other members have come back").remedy(SEE_LOG)),
+        Ok(own) if own.members.len() > 1 => Err(failure("the other members have come back").hint(SEE_LOG)),
         // A board with its own certificates cannot be asked.
         _ => Ok(()),
     }

@@ -56,7 +56,7 @@ pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
     service.check_disk_is_mounted()?;
     let Some((roster, board)) = &service.boards else {
         return Err(
-            failure("this board has no cluster settings").remedy("copy its folder here, and run `sudo bramble cluster install`")
+            failure("this board has no cluster settings").hint("copy its folder here, and run `sudo bramble cluster install`")
         );
     };
     let sources = sources(&service, board, source)?;

@@ -117,7 +117,7 @@ fn check_conflicts(own_names: &[&str]) -> Result<()> {
     let leftovers = if Path::new(CLUSTER_DROP_IN).exists() { &[] } else { LEFTOVER_VARIABLES };
     let mut overriding = ["ETCD_CONFIG_FILE", "ETCD_FORCE_NEW_CLUSTER"].iter().chain(leftovers);
     if let Some(name) = overriding.find(|name| own_names.contains(name)) {
-        return Err(failure(format!("bramble.service sets {name}, which overrides the cluster's settings")).remedy("remove it"));
+        return Err(failure(format!("bramble.service sets {name}, which overrides the cluster's settings")).hint("remove it"));
     }
     match ["ETCD_CLIENT_CRL_FILE", "ETCD_PEER_CRL_FILE"].iter().find(|name| own_names.contains(name)) {
         Some(name) => {

@@ -58,7 +58,7 @@ impl Authority {
         let path = dir.join(CA_KEY);
         match load_key(&path)? {
             Some(key) if certifies(&certificate, &key) => Ok(Authority { certificate, issuer: Issuer::new(ca_params(), key) }),
-            _ => Err(failure(format!("{} is missing or is not the key of {CA_CERT}", path.display())).remedy(
+            _ => Err(failure(format!("{} is missing or is not the key of {CA_CERT}", path.display())).hint(
                 "put the CA's key back, or move the directory away and run `bramble cluster new-ca --ssh` with the address of \
                  a board",
             )),
@@ -225,7 +225,7 @@ pub fn check(dir: &Path) -> Result<()> {
         let expiry = X509Certificate::from_der(&der).map_or(0, |(_, parsed)| parsed.validity().not_after.timestamp());
         if u64::try_from(expiry).unwrap_or(0) <= unix_time().as_secs() {
             let path = path.display();
-            return Err(failure(format!("{path} has expired")).remedy("check this board's clock, or run `bramble cluster renew`"));
+            return Err(failure(format!("{path} has expired")).hint("check this board's clock, or run `bramble cluster renew`"));
         }
     }
     Ok(())

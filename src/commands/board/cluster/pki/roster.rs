@@ -196,7 +196,7 @@ impl RosterFile {
         let path = dir.join(ROSTER);
         let Some(text) = folder::read_if_exists(&path)? else {
             return Err(
-                failure(format!("{} does not exist", path.display())).remedy("name a directory from `bramble cluster init`")
+                failure(format!("{} does not exist", path.display())).hint("name a directory from `bramble cluster init`")
             );
         };
         RosterFile::parse(&text).map_err(|why| failure(format!("cannot use {}: {why}", path.display())))

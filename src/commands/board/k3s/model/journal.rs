@@ -69,7 +69,7 @@ impl Journal {
     }
 
     fn parse(text: &str) -> Result<Journal> {
-        parse_record(text, SWITCH_JOURNAL).map_err(|error| error.remedy("remove it"))
+        parse_record(text, SWITCH_JOURNAL).map_err(|error| error.hint("remove it"))
     }
 
     /// Writes the record durably.

@@ -177,7 +177,7 @@ pub fn start(record: &mut Handover, timeout: Duration) -> Result<()> {
     record.enter(Stage::Started)?;
     handover::release()?;
     if is_server && !k3s::wait_until(timeout, &|| has_written(&service, &k3s.settings, revision)) {
-        return Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).remedy("see `sudo journalctl -u k3s`"));
+        return Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).hint("see `sudo journalctl -u k3s`"));
     }
     record.enter(Stage::Serving)
 }

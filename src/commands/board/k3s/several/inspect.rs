@@ -170,7 +170,7 @@ pub fn join_file(settings: &Settings) -> PathBuf {
 pub fn propose(node: &Node) -> Result<(PathBuf, Proposal)> {
     let step = plan::switch(&node.facts, None, false)?;
     let (Switch::Convert(Own::Etcd(dir)), None) = (&step, &node.journal) else {
-        return Err(failure("k3s does not run on an embedded etcd").remedy("see `sudo bramble k3s status`"));
+        return Err(failure("k3s does not run on an embedded etcd").hint("see `sudo bramble k3s status`"));
     };
     Ok((dir.clone(), Proposal::for_store(node, &step, Wishes { tls: Some(false), low_wear: Some(false) }, false)?))
 }
@@ -200,7 +200,7 @@ fn check_leave(node: &Node, foreign_server: Option<&str>, report: &mut Report) -
     let is_dead = |url: &&str| Url::parse(url.trim_end_matches('/')).is_ok_and(|url| is_listening(&url.host) != Ok(true));
     if let Some(url) = foreign_server.filter(is_dead) {
         return Err(
-            failure(format!("k3s's setting `server` names {url}, which does not answer")).remedy("name a running server there")
+            failure(format!("k3s's setting `server` names {url}, which does not answer")).hint("name a running server there")
         );
     }
     if let (Some(own), Some(snapshots)) = (installed_destination(&node.service), Snapshots::of(settings).destination)
@@ -226,7 +226,7 @@ fn check_leave(node: &Node, foreign_server: Option<&str>, report: &mut Report) -
 
 /// Asks this board's member, which needs no quorum. Also checks that a k3s server here could take its data to another store.
 fn ask_datastore(node: &Node, url: &str, tls: &Tls, name: fn(&Member) -> String) -> Result<Membership> {
-    let silent = |why: String| failure(format!("the datastore does not respond ({why})")).remedy("start it first");
+    let silent = |why: String| failure(format!("the datastore does not respond ({why})")).hint("start it first");
     let mut client = probe::connect(url, tls).map_err(silent)?;
     let status = client.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe).map_err(silent)?;
     let listed =
@@ -239,9 +239,7 @@ fn ask_datastore(node: &Node, url: &str, tls: &Tls, name: fn(&Member) -> String)
     if node.facts.is_installed() {
         settings.program().map_err(failure)?;
         if !keys(BOOTSTRAP)?.iter().any(|row| node.facts.tokens.fit(str::from_utf8(&row.key).ok(), true) == Fit::Fits) {
-            return Err(
-                failure("k3s's token does not fit the cluster, as after a rotation").remedy("correct it, and restart k3s")
-            );
+            return Err(failure("k3s's token does not fit the cluster, as after a rotation").hint("correct it, and restart k3s"));
         }
         check_space(&settings.server_dir().join("db"), status.db_size_in_use.unsigned_abs())?;
     }

@@ -170,7 +170,7 @@ pub fn revert(record: &mut Handover) -> Result<()> {
     }
     let k3s = Installation::read()?;
     if !matches!(k3s.datastore(&service), Datastore::Etcd(_)) {
-        return Err(failure("etcd's old data is missing").remedy("mount its disk"));
+        return Err(failure("etcd's old data is missing").hint("mount its disk"));
     }
     k3s.drop_in.write(&k3s.drop_in.without_datastore())?;
     record.enter(Stage::Reverted)
@@ -181,7 +181,7 @@ pub fn release(record: &mut Handover, timeout: Duration) -> Result<()> {
     record.enter(Stage::Releasing)?;
     handover::release()?;
     if matches!(Installation::read()?.role, Role::Server(_)) && !k3s::wait_until(timeout, &|| true) {
-        return Err(failure(format!("k3s has not come up on etcd within {timeout:?}")).remedy("see `sudo journalctl -u k3s`"));
+        return Err(failure(format!("k3s has not come up on etcd within {timeout:?}")).hint("see `sudo journalctl -u k3s`"));
     }
     record.enter(Stage::Released)
 }
@@ -198,7 +198,7 @@ pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()
             missing_token(&k3s).map(|file| format!("token-file: {}\n", bramble_core::json::to_string(&file.to_string_lossy())));
         folder::write(&join_file(&k3s.settings), &format!("server: \"https://{address}\"\n{}", token.unwrap_or_default()))?;
         if !Installation::read()?.settings.is_on("server") {
-            return Err(failure("k3s has an empty `server` setting that overrides Bramble's file").remedy("remove it"));
+            return Err(failure("k3s has an empty `server` setting that overrides Bramble's file").hint("remove it"));
         }
         clear_datastore(&k3s.settings)?;
     }

@@ -67,14 +67,14 @@ fn check_servers(names: &[&str], reports: &[Report], goal: Direction) -> Result<
     for (name, server) in &servers {
         if Boards(reports).all(&[end]) && server.has_reached != Some(goal) {
             return Err(failure(format!("k3s on {name} has a datastore that this command does not move"))
-                .remedy("see `sudo bramble k3s status` there"));
+                .hint("see `sudo bramble k3s status` there"));
         }
         let (first_name, first) = servers[0];
         if let Some((setting, _)) = server.critical.iter().find(|own| is_leaving && !first.critical.contains(own)) {
             return Err(failure(format!(
                 "k3s's setting {setting} differs between {first_name} and {name}, which etcd's servers refuse"
             ))
-            .remedy("align it"));
+            .hint("align it"));
         }
     }
     Ok(())
@@ -91,11 +91,11 @@ fn check_members(names: &[&str], reports: &[Report]) -> Result<()> {
             }
             if view.keys.zip(other.keys).is_some_and(|(own, other)| own != other) {
                 return Err(failure(format!("k3s has other CAs or keys on {name} than on {other_name}"))
-                    .remedy("finish their rotation, and restart k3s"));
+                    .hint("finish their rotation, and restart k3s"));
             }
         }
         if let Some((_, missing)) = view.members.iter().find(|(id, _)| views.iter().all(|(_, view)| view.own_id != *id)) {
-            return Err(failure(format!("{missing} is a member too")).remedy("name it, or remove it from the cluster"));
+            return Err(failure(format!("{missing} is a member too")).hint("name it, or remove it from the cluster"));
         }
         if view.api_servers > servers {
             return Err(failure(format!(

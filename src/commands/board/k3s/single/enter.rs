@@ -241,9 +241,7 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
     println_lossy!("Waiting for k3s to become ready and to write, for at most {timeout:?}.");
     match k3s::wait_until(timeout, &|| !facts::written_after(service, "/", revision).is_empty()) {
         true => Ok(()),
-        false => {
-            Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).remedy("see `sudo journalctl -u k3s`"))
-        }
+        false => Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).hint("see `sudo journalctl -u k3s`")),
     }
 }
 

@@ -60,7 +60,7 @@ fn detach(node: &Node, operation: &Operation) -> Result<()> {
 fn export(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
     let database = node.k3s.sqlite_path();
     if !sqlite::is_installed() {
-        return Err(failure("the sqlite3 program is missing").remedy(sqlite::INSTALL));
+        return Err(failure("the sqlite3 program is missing").hint(sqlite::INSTALL));
     }
     let line = format!(
         "Plan: write Bramble's data to {}, start k3s on it, and turn bramble.service off. No data is deleted.",
@@ -109,7 +109,7 @@ fn risks(node: &Node) -> Vec<String> {
 fn await_k3s(node: &Node, timeout: Duration, has_written: &dyn Fn() -> bool) -> Result<()> {
     if node.facts.is_installed() && !k3s::wait_until(timeout, has_written) {
         return Err(failure(format!("k3s has its own datastore, but has not come up within {timeout:?}"))
-            .remedy(format!("see `sudo journalctl -u k3s`. To return to Bramble, run `{}`", Direction::Switch.line())));
+            .hint(format!("see `sudo journalctl -u k3s`. To return to Bramble, run `{}`", Direction::Switch.line())));
     }
     println_lossy!("k3s uses its own datastore, of which Bramble takes no backups.");
     Ok(())

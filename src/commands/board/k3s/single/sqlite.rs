@@ -90,7 +90,7 @@ fn move_aside(database: &Path) -> Result<(), Fault> {
 /// SQLite syncs the file when it commits.
 fn build(path: &Path, export: &KineExport<'_>) -> Result<()> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(|error| Fault::io("create", path, &error))?;
-    let cannot_run = |error: io::Error| failure(format!("cannot run sqlite3: {error}")).remedy(INSTALL);
+    let cannot_run = |error: io::Error| failure(format!("cannot run sqlite3: {error}")).hint(INSTALL);
     let mut child =
         program().arg(path).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(cannot_run)?;
     let mut input = BufWriter::new(child.stdin.take().expect("standard input is piped"));

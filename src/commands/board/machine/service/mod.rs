@@ -80,7 +80,7 @@ impl Service {
         let found = Unit::query()?;
         if found.has_flags() {
             return Err(
-                failure("bramble.service has flags in ExecStart").remedy("make them ETCD_* variables in /etc/default/bramble")
+                failure("bramble.service has flags in ExecStart").hint("make them ETCD_* variables in /etc/default/bramble")
             );
         }
         let environment = found.environment()?;
@@ -115,7 +115,7 @@ impl Service {
         match self.variable("ETCD_CONFIG_FILE") {
             Some(_) => {
                 Err(failure("bramble.service sets ETCD_CONFIG_FILE, so it ignores variables")
-                    .remedy("make the change in that file"))
+                    .hint("make the change in that file"))
             }
             None => Ok(()),
         }
@@ -128,7 +128,7 @@ impl Service {
             return Ok(());
         }
         Err(failure(format!("the store's directory {} is missing", dir.display()))
-            .remedy(format!("mount its disk. If that disk is lost, run `sudo bramble disk {DEFAULT_DATA_DIR}`")))
+            .hint(format!("mount its disk. If that disk is lost, run `sudo bramble disk {DEFAULT_DATA_DIR}`")))
     }
 
     /// Links the default data directory as the service's first start does, if a purge has left the link's target. systemd refuses
@@ -267,7 +267,7 @@ impl Service {
     /// Fails if the service would force a new cluster at every start.
     pub fn check_is_not_forced(&self) -> Result<()> {
         match self.config.force_new_cluster {
-            true => Err(failure("bramble.service sets ETCD_FORCE_NEW_CLUSTER, which acts at every start").remedy("remove it")),
+            true => Err(failure("bramble.service sets ETCD_FORCE_NEW_CLUSTER, which acts at every start").hint("remove it")),
             false => Ok(()),
         }
     }

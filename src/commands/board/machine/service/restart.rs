@@ -28,7 +28,7 @@ impl Service {
                 )
             })?;
         }
-        systemctl("restart bramble").map(drop).map_err(|_| failure("bramble.service does not start").remedy(SEE_LOG))
+        systemctl("restart bramble").map(drop).map_err(|_| failure("bramble.service does not start").hint(SEE_LOG))
     }
 
     /// The warning for the operator if stopping the member would pause its cluster.

@@ -58,7 +58,7 @@ impl Unit {
         let unit = Unit::query_any()?;
         match unit.property("LoadState") {
             "loaded" => Ok(unit),
-            state => Err(failure(format!("bramble.service is {state}")).remedy("install Bramble's package, or unmask the unit")),
+            state => Err(failure(format!("bramble.service is {state}")).hint("install Bramble's package, or unmask the unit")),
         }
     }
 

@@ -24,7 +24,7 @@ impl Planner<'_> {
                 let known: Vec<String> =
                     self.roster().boards.iter().map(|board| &board.name).chain(&directory.clients).cloned().collect();
                 Err(misuse(format!("there is no board or client named {}", name.escape_debug()))
-                    .remedy(format!("choose one of {}", known.join(", "))))
+                    .hint(format!("choose one of {}", known.join(", "))))
             }
         }
     }
@@ -73,7 +73,7 @@ impl Planner<'_> {
         let keys = record.issued.owned_by(name);
         if keys.0.is_empty() {
             return Err(failure(format!("cannot revoke {name}, because its keys are unknown"))
-                .remedy("put its folder back from a backup, or replace the CA with `bramble cluster new-ca`"));
+                .hint("put its folder back from a backup, or replace the CA with `bramble cluster new-ca`"));
         }
         record.revoked.merge(&keys);
         self.raise_generation();

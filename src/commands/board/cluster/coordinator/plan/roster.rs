@@ -156,7 +156,7 @@ impl Planner<'_> {
     /// Appends a board. Its name stands for a live member from now on, so no other board may remove that member.
     fn push(&mut self, board: Board) -> Result<()> {
         if self.rollout.directory.knows_client(&board.name) {
-            return Err(misuse(format!("{} is the name of a client", board.name)).remedy("give the board another name"));
+            return Err(misuse(format!("{} is the name of a client", board.name)).hint("give the board another name"));
         }
         let roster = &mut self.rollout.directory.record.roster;
         for other in &mut roster.boards {

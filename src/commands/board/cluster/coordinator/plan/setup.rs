@@ -20,7 +20,7 @@ impl Planner<'_> {
         let is_same = existing.len() == boards.len() && existing.iter().all(is_named);
         if !existing.is_empty() && !is_same {
             return Err(failure("the directory has other boards, and init overwrites nothing")
-                .remedy("choose another --out, or grow its cluster with `bramble cluster add`"));
+                .hint("choose another --out, or grow its cluster with `bramble cluster add`"));
         }
         if existing.is_empty() {
             roster.boards[0].is_founder = true;
