@@ -1,13 +1,12 @@
 //! Verifies client certificates: signed by a trusted CA, not revoked, and with an allowed name.
 
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{DistinguishedName, Error};
 
 use super::names::AllowedNames;
 use super::revocation::Revocations;
-use super::x509::{Purpose, TrustStore, verify_schemes, verify_tls12_signature, verify_tls13_signature};
+use super::x509::{Purpose, TrustStore, handshake_methods};
 
 /// Verifies clients by etcd's rules.
 #[derive(Debug)]
@@ -43,25 +42,5 @@ impl ClientCertVerifier for ClientVerifier {
         true
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        verify_schemes()
-    }
+    handshake_methods!();
 }

@@ -23,6 +23,34 @@ const SCHEMES: [(SignatureScheme, Algorithm); 10] = [
     (SignatureScheme::RSA_PKCS1_SHA512, Algorithm::RsaPkcs1(Hash::Sha512)),
 ];
 
+/// Implements the methods that rustls's two verifier traits have in common.
+macro_rules! handshake_methods {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &rustls::pki_types::CertificateDer<'_>,
+            signed: &rustls::DigitallySignedStruct,
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+            $crate::net::tls::x509::verify_tls12_signature(message, certificate, signed)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &rustls::pki_types::CertificateDer<'_>,
+            signed: &rustls::DigitallySignedStruct,
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+            $crate::net::tls::x509::verify_tls13_signature(message, certificate, signed)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
+            $crate::net::tls::x509::verify_schemes()
+        }
+    };
+}
+pub(crate) use handshake_methods;
+
 /// The signature schemes to offer in a handshake.
 pub fn verify_schemes() -> Vec<SignatureScheme> {
     SCHEMES.iter().map(|(scheme, _)| *scheme).collect()
