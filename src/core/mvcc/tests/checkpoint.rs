@@ -89,6 +89,6 @@ fn corrupt_checkpoint_is_rejected() {
         let file = backend(&dir);
         file.write(|writer| rows.iter().try_for_each(|(table, key, row)| writer.put(*table, key, row))).unwrap();
         let fault = Store::open(file, |_, _| {}).err().unwrap_or_else(|| panic!("accepted: {what}"));
-        assert!(fault.to_string().contains("Restore a backup"), "{what}: {fault}");
+        assert!(fault.needs_new_store(), "{what}: {fault}");
     }
 }

@@ -273,11 +273,7 @@ fn start_on(rig: &Rig, file: Option<Vec<u8>>, tally: &mut Tally) -> Server {
         }
         Err(fault) => {
             tally.refused += 1;
-            let fault = fault.to_string();
-            // A released segment's file may already have been recycled, wholly or in part.
-            let gone = [".wal is missing, and the checkpoint lacks its writes", "under another name", "a frame is invalid here"];
-            assert!(gone.iter().any(|what| fault.contains(what)), "{fault}");
-            assert!(fault.contains("Restore a backup"), "{fault}");
+            assert!(fault.needs_new_store(), "{fault}");
             fs::write(&db, right.expect("the WAL is released only after a checkpoint")).unwrap();
             rig.start().unwrap()
         }
@@ -303,11 +299,7 @@ fn run(reference: &Reference, injected: Injected, point: u64, tally: &mut Tally)
             server.stop();
             reached = server.wait().is_err() || injected == Injected::Full && rig.disk.counts().changes > point;
         }
-        Err(fault) if injected == Injected::Full => {
-            let fault = fault.to_string();
-            let expected = ["is full", "no space left", "no storage space"];
-            assert!(expected.iter().any(|what| fault.contains(what)), "{fault}");
-        }
+        Err(fault) if injected == Injected::Full => assert!(fault.is_no_space(), "{fault}"),
         Err(_) => {}
     }
     if keeps_power {

@@ -121,7 +121,7 @@ fn bit_flip_is_torn_tail_rejected_or_harmless() {
             match open(&next_host(&copy, 2), 0) {
                 Err(fault) => {
                     assert!(fault.to_string().contains("is corrupt at byte"), "{fault}");
-                    assert!(fault.to_string().contains("Restore a backup"), "{fault}");
+                    assert!(fault.needs_new_store(), "{fault}");
                     refused += 1;
                 }
                 Ok((_, recovered)) if recovered.entries == entries => {

@@ -255,7 +255,7 @@ fn bit_flip_in_synced_run_is_rejected_or_harmless() {
         match reopen(&copy) {
             Err(fault) => {
                 assert!(bit / 8 < synced, "bit {bit} was never synced: {fault}");
-                assert!(fault.to_string().contains("is corrupt at byte"), "{fault}");
+                assert!(fault.is_corruption(), "{fault}");
                 refused += 1;
             }
             Ok((_, recovered)) if recovered.entries == whole => harmless += 1,
