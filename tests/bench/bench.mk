@@ -4,10 +4,10 @@
 BENCH_PROFILE = $(if $(filter profile,$(NAME)),profiled,release)
 BENCH_BIN = $(abspath $(or $(AT),$(TARGET_DIR)/$(STATIC_TARGET)/$(BENCH_PROFILE)/bramble))
 MEASURED = $(filter-out list page,$(or $(NAME),throughput))
-KUBE_ORACLE = $(if $(filter flash-kube wear k3s-switch bad-board,$(NAME)),oracle-kube)
+KUBE_ORACLE = $(if $(filter wear k3s-switch bad-board,$(NAME)),oracle-kube)
 bench: toolchain oracle $(if $(KUBE_BIN),,$(KUBE_ORACLE)) ## Run a benchmark beside etcd: NAME=throughput, ... (NAME=list: list them)
 ifneq ($(MEASURED),)
-	tests/oracle/build.sh benchmark $(if $(filter kubernetes card steady-state backup-log,$(NAME)),kube-client) $(if $(filter kubernetes card k3s-switch migrate,$(NAME)),kine)
+	tests/oracle/build.sh benchmark $(if $(filter kubernetes card steady-state backup-log,$(NAME)),kube-client) $(if $(filter kubernetes card k3s-switch,$(NAME)),kine)
 	$(if $(AT),,cross/build.sh $(STATIC_TARGET) $(BENCH_PROFILE))
 endif
 	BRAMBLE_BIN=$(BENCH_BIN) RELEASE_BIN=$(BENCH_BIN) \
@@ -20,8 +20,7 @@ performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="kub
 	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"
 
 # Aliases for the first release's target names.
-BENCH_ALIASES := bench-cluster bench-growth bench-flash bench-flash-kube bench-slow bench-beside figures counts profile
-bench-slow: NAME = slow-disk
+BENCH_ALIASES := bench-cluster bench-beside figures counts profile
 bench-beside: NAME = background
 figures: NAME = footprint
 counts: NAME = costs

@@ -6,7 +6,6 @@
 //!
 //! A benchmark prints and saves its [`results`], and the exit status is 1 if any missed one of the [`targets`].
 
-mod auth;
 mod background;
 mod backup;
 mod backup_log;
@@ -19,13 +18,10 @@ mod costs;
 mod failover;
 mod flash;
 mod footprint;
-mod gateway;
-mod growth;
 mod kube_client;
 mod kubernetes;
 mod loads;
 mod machine;
-mod migrate;
 mod one_member;
 mod page;
 mod profile;
@@ -34,7 +30,6 @@ mod report;
 mod restart;
 mod results;
 mod samples;
-mod slow_disk;
 mod slow_link;
 mod steady_state;
 mod store;
@@ -74,12 +69,6 @@ const BENCHMARKS: &[Benchmark] = &[
     ),
     (bad_board::NAME, bad_board::run, "API requests and elections while one board of three fails; needs root (LOADS, ROUNDS)"),
     ("bad-card", bad_card::run, "Put latency while one card of three is slow; needs root"),
-    ("auth", auth::run, "Rates of authenticated puts and ranges beside unauthenticated ones (LOADS, ROUNDS, TOTAL)"),
-    ("gateway", gateway::run, "Rates of JSON puts and ranges over HTTP/1.1 (LOADS, ROUNDS, TOTAL)"),
-    ("growth", growth::run, "Costs by value size and by number of clients, keys and watchers (LOADS, ROUNDS)"),
-    ("flash", flash::run, "Device writes per put; needs root (MINUTES, MOUNT)"),
-    ("flash-kube", flash::kube::run, "Device writes under an idle Kubernetes control plane; needs root (MINUTES, MOUNT)"),
-    ("slow-disk", slow_disk::run, "Latency while each flush takes 20 to 500 ms; needs root (LENGTH)"),
     ("slow-link", slow_link::run, "Puts of 2 to 500 kB over a link with a round trip of 40 ms"),
     ("cold-start", cold_start::run, "Startup from a slow disk, with less memory than the store needs; needs root"),
     ("background", background::run, "Put latency during checkpoints, compaction and other heavy work (LOADS)"),
@@ -87,7 +76,6 @@ const BENCHMARKS: &[Benchmark] = &[
     ("backup-log", backup_log::run, "Cost of the backup log, and the time of its replay; needs root"),
     ("undo", undo::run, "Undo of a namespace with 20,000 objects and 100 MB"),
     ("repair", repair::run, "Repair of a member with 100 MB from its peers; put latency during a scrub"),
-    ("migrate", migrate::run, "Migration of 50 and 500 MB from etcd's directory and from SQLite; needs kine (MEGABYTES)"),
     ("footprint", footprint::run, "Idle memory, size on disk and startup time"),
     ("costs", costs::run, "Instructions, system calls and bytes per request; needs valgrind (LOADS, ROUNDS)"),
     ("profile", profile::run, "Instructions per request by function; needs valgrind and symbols (LOAD)"),

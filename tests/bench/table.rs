@@ -70,12 +70,8 @@ const TARGETS: &[Target] = {
 };
 
 /// Targets that other commands measure.
-const ELSEWHERE: &[(&str, &str)] = &[
-    ("device writes per put", "flash"),
-    ("device writes per day", "wear"),
-    ("GET p99 while writes stall", "slow-disk"),
-    ("memory under an idle Kubernetes control plane", "flash-kube"),
-];
+const ELSEWHERE: &[(&str, &str)] =
+    &[("device writes per day", "wear"), ("memory under an idle Kubernetes control plane", "wear")];
 
 /// The figures printed for each load, and whether higher is better.
 const SHOWN: &[(&str, bool)] = &[

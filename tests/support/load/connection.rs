@@ -109,17 +109,6 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Adds an auth token to every call. It must be set before the first. Like Go's client, the
-    /// connection puts it in the dynamic table.
-    pub fn set_token(&mut self, token: &str) {
-        self.block.extend(field(0x40, "token", token.as_bytes()));
-        // The token takes the first index and moves the other fields back by one. The block begins with
-        // two fields from the static table.
-        let first_index = *self.indexed_block.last().expect("a call has fields");
-        self.indexed_block[2..].iter_mut().for_each(|index| *index += 1);
-        self.indexed_block.push(first_index);
-    }
-
     /// The socket, for polling.
     pub fn socket(&self) -> &TcpStream {
         &self.socket

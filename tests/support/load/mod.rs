@@ -18,7 +18,6 @@ mod engine;
 mod fields;
 mod flow;
 mod history;
-pub mod json;
 mod latency;
 pub mod stub;
 #[cfg(test)]
@@ -86,11 +85,6 @@ impl Session {
         let connections = (0..spec.connections).map(open).collect::<io::Result<Vec<_>>>()?;
         let calls = Calls::new(workload.clone(), 0, spec.connections, spec.clients, spec.total, spec.rate);
         Ok(Session { connections, calls })
-    }
-
-    /// Makes every request carry an auth token.
-    pub fn set_token(&mut self, token: &str) {
-        self.connections.iter_mut().for_each(|connection| connection.set_token(token));
     }
 
     /// Sends requests until `stop` is set. Only rate-limited loads check the flag.
