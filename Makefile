@@ -4,6 +4,9 @@ CARGO ?= cargo
 TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 # With fewer packages selected, the dependencies would get fewer features, and be built again.
 TEST = tests/nonempty.sh $(CARGO) test --locked --workspace
+# A test counts as hung after this many seconds. The long suites have no limit.
+TEST_TIMEOUT ?= 300
+LIMITED_TEST = $(TEST) --config 'target."cfg(unix)".runner = ["tests/time-limit.sh", "$(TEST_TIMEOUT)"]'
 # Makes the targets on its standard input, two at a time.
 MAKE_IN_PAIRS = xargs -n 1 -P 2 $(MAKE) --no-print-directory
 
@@ -40,8 +43,8 @@ tidy: toolchain ## Check the module map, the links and the mutation guards' quot
 THREADS ?= 6
 DEFAULT_TESTS = --skip ::system_ --test-threads=$(THREADS)
 # Optimising the library a second time, for its unit tests, would take longer than it saves.
-UNIT_TEST = $(TEST) --profile dev --lib --exclude bramble --exclude tidy
-BLACK_BOX_TEST = $(TEST) --no-fail-fast --test sim --test tests
+UNIT_TEST = $(LIMITED_TEST) --profile dev --lib --exclude bramble --exclude tidy
+BLACK_BOX_TEST = $(LIMITED_TEST) --no-fail-fast --test sim --test tests
 
 unit: toolchain ## Run the unit tests, which need no Go; FILTER=wal:: selects some
 	$(UNIT_TEST) -- $(DEFAULT_TESTS) $(FILTER)

@@ -25,7 +25,7 @@ audit: toolchain ## Check the dependencies' licences, sources and advisories; ne
 	else echo "advisories were NOT checked: their database cannot be reached"; test -z "$(REQUIRE_ADVISORIES)"; fi
 
 SKIP_LOG = $(TARGET_DIR)/skipped.txt
-SYSTEM_TEST = SKIP_LOG=$(SKIP_LOG) $(TEST) --no-fail-fast --test tests
+SYSTEM_TEST = SKIP_LOG=$(SKIP_LOG) $(LIMITED_TEST) --no-fail-fast --test tests
 # Tests named system_cross_* get the static and the ARM binaries, which CI builds while the other tests run. Those named
 # system_serial_* count writes or stall disks, and run one at a time. The rest mostly wait in namespaces of their own.
 # CI leaves those named system_slow_* to `make release-check`.
@@ -35,6 +35,7 @@ test-system-native: toolchain oracle
 	SKIP_LOG=$(SKIP_LOG) $(UNIT_TEST) -- --test-threads=1 ::system_
 	$(SYSTEM_TEST) -- --test-threads=1 ::system_serial_
 	$(SYSTEM_TEST) -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_ --skip ::system_slow_
+test-system-slow test-costs: TEST_TIMEOUT = 1200
 test-system-slow: toolchain oracle
 	$(SYSTEM_TEST) -- --test-threads=3 ::system_slow_
 test-system-cross: toolchain oracle cross-binaries
@@ -47,7 +48,7 @@ arm64-dev: toolchain
 	if command -v qemu-aarch64 >/dev/null; then cross/build.sh $(ARM64_TARGET) dev; fi
 
 test-upgrade: last-release ## Upgrade a cluster from the last release, and repair members of a mixed one
-	RELEASED_DIR=$(RELEASED_DIR) $(TEST) --test tests -- --ignored --test-threads=2 _$(LAST_RELEASE)
+	RELEASED_DIR=$(RELEASED_DIR) $(LIMITED_TEST) --test tests -- --ignored --test-threads=2 _$(LAST_RELEASE)
 
 BOARD_SUITE = ARMV7_BIN=$(TARGET_DIR)/$(ARMV7_TARGET)/release/bramble ARMV6_BIN=$(TARGET_DIR)/$(ARMV6_TARGET)/release/bramble \
 	tests/board/run.sh $(or $(AT),$(ARM64))
