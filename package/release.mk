@@ -66,7 +66,8 @@ EARLIER_TASKS = quick-start upgrade new-card ssd old-ssd grow replace $(if $(fil
 release-check-host: release-prerequisites dist dist-test
 	$(MAKE) soak-lab AT=$(STATIC) LAST_RELEASE=$(EARLIER_RELEASE) TASKS="$(EARLIER_TASKS)"
 release-check-package: release-prerequisites dist package-test recovery-test
-release-check-system: release-prerequisites test-system-slow
+release-check-system: release-prerequisites dist test-system-slow
+	$(MAKE) test-costs test-kubeadm AT=$(STATIC)
 release-check-lab release-check-new-card: release-check-%: release-prerequisites dist
 	$(MAKE) soak-$* AT=$(STATIC)
 release-check-switch: release-prerequisites soak-switch

@@ -26,10 +26,10 @@ audit: toolchain ## Check the dependencies' licences, sources and advisories; ne
 
 SKIP_LOG = $(TARGET_DIR)/skipped.txt
 SYSTEM_TEST = SKIP_LOG=$(SKIP_LOG) $(LIMITED_TEST) --no-fail-fast --test tests
-# Tests named system_cross_* get the static and the ARM binaries, which CI builds while the other tests run. Those named
+# Tests named system_cross_* get the ARM64 binary, which CI builds while the other tests run. Those named
 # system_serial_* count writes or stall disks, and run one at a time. The rest mostly wait in namespaces of their own.
-# CI leaves those named system_slow_* to `make release-check`.
-test-system: test-system-native test-system-slow test-system-cross ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
+# CI leaves those named system_slow_*, and the costs, to `make release-check`.
+test-system: test-system-native test-system-slow test-costs test-system-cross ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
 test-system-native: toolchain oracle
 	@mkdir -p $(TARGET_DIR) && : >$(SKIP_LOG)
 	SKIP_LOG=$(SKIP_LOG) $(UNIT_TEST) -- --test-threads=1 ::system_
@@ -38,12 +38,18 @@ test-system-native: toolchain oracle
 test-system-slow test-costs: TEST_TIMEOUT = 1200
 test-system-slow: toolchain oracle
 	$(SYSTEM_TEST) -- --test-threads=3 ::system_slow_
-test-system-cross: toolchain oracle cross-binaries
-	RELEASE_BIN=$(STATIC) BOARDS=$$(cross/emulate.sh dev aarch64) $(SYSTEM_TEST) -- --test-threads=1 ::system_cross_ \
-		--skip erratum:: --skip year_2038::
+test-costs: toolchain $(if $(AT),,static) ## Check the release binary's instructions and system calls per request; needs valgrind
+	RELEASE_BIN=$(abspath $(or $(AT),$(STATIC))) $(SYSTEM_TEST) -- --test-threads=1 robustness::costs::
+test-system-cross: toolchain oracle arm64-dev
+	BOARDS=$$(cross/emulate.sh dev aarch64) $(SYSTEM_TEST) -- --test-threads=1 ::system_cross_ \
+		--skip erratum:: --skip year_2038:: --skip costs::
 	@touch $(SKIP_LOG); sort -u $(SKIP_LOG); echo "$$(cut -d' ' -f2 $(SKIP_LOG) | sort -u | wc -l) tests skipped"
 # Only the instruction limits need an optimised binary. `make dist-test` runs all ARM boards, optimised, and scans for the erratum.
-cross-binaries: static arm64-dev
+cross-binaries: arm64-dev static-dev
+STATIC_DEV = $(TARGET_DIR)/$(STATIC_TARGET)/debug/stripped/bramble
+static-dev: toolchain
+	cross/build.sh $(STATIC_TARGET) dev
+	install -D --strip $(TARGET_DIR)/$(STATIC_TARGET)/debug/bramble $(STATIC_DEV)
 arm64-dev: toolchain
 	if command -v qemu-aarch64 >/dev/null; then cross/build.sh $(ARM64_TARGET) dev; fi
 
@@ -55,11 +61,12 @@ BOARD_SUITE = ARMV7_BIN=$(TARGET_DIR)/$(ARMV7_TARGET)/release/bramble ARMV6_BIN=
 test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board, cut its power and fill its card; needs root
 	$(BOARD_SUITE) bookworm-small
 
-test-kubeadm: static ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
-	tests/kubeadm/run.sh $(STATIC) init objects undo snapshot power-cut
+test-kubeadm: $(if $(AT),,static-dev) ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
+	tests/kubeadm/run.sh $(or $(AT),$(STATIC_DEV)) init objects undo snapshot power-cut
 
 test-lab: TASKS = quick-start upgrade new-card grow
-test-lab: soak-lab ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
+test-lab: $(if $(AT),,static-dev) ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
+	$(MAKE) --no-print-directory soak-lab AT=$(or $(AT),$(STATIC_DEV)) TASKS="$(TASKS)"
 
 SWITCH_SUITE = tests/lab/switch.sh $(TARGET_DIR)/switch/dist/*.deb $(SCENARIOS)
 # These scenarios need neither kine nor an older etcd, which take minutes to build.
