@@ -49,10 +49,11 @@ BLACK_BOX_TEST = $(LIMITED_TEST) --no-fail-fast --test sim --test tests
 unit: toolchain ## Run the unit tests, which need no Go; FILTER=wal:: selects some
 	$(UNIT_TEST) -- $(DEFAULT_TESTS) $(FILTER)
 
-# etcd is built on the core that rustc leaves idle.
-test: tidy toolchain-go ## Run all tests that need only Rust, a C compiler and Go
-	+@echo oracle test-binaries | $(MAKE_IN_PAIRS)
+test: tidy test-builds ## Run all tests that need only Rust, a C compiler and Go
 	@$(MAKE) --no-print-directory --keep-going unit black-box
+# etcd is built on the core that rustc leaves idle.
+test-builds: toolchain-go
+	+@echo oracle test-binaries | $(MAKE_IN_PAIRS)
 test-binaries: toolchain
 	$(UNIT_TEST) --no-run
 	$(BLACK_BOX_TEST) --no-run
