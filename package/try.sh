@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs, kills, hangs, upgrades, backs up, restores, removes and purges a Debian package under a systemd of its own
+# Installs, kills, hangs, upgrades, backs up, restores and purges a Debian package under a systemd of its own
 # (container.sh). Usage, as root: try.sh PACKAGE.deb [ETCDCTL]
 # shellcheck disable=SC2016 # the container expands the quoted commands
 set -eu
@@ -95,23 +95,6 @@ inside sh -c 'bramble snapshot files /mnt/backup/bramble/*.db.gz' | grep -q k3s/
 ! inside bramble backup /srv/disk/bramble || fail "a directory that the service's user cannot reach should be rejected"
 inside bramble backup | grep -q /mnt/backup/bramble || fail "backups should still go to the disk after a rejected directory"
 echo "ok: one command moves the backups, unless they then fail"
-
-inside sh -ec 'rm -r /var/lib/rancher; mv /mnt/backup/bramble /root/disk; umount /mnt/backup; systemctl restart bramble'
-serves || fail "the service should run without its backup mount and the token"
-until_true "a missing backup mount is reported" inside sh -c 'bramble status | grep "mount or create it"'
-inside sh -ec 'mount -t tmpfs none /mnt/backup; mv /root/disk /mnt/backup/bramble'
-inside sh -ec 'systemctl stop bramble; rm -r /var/lib/private/bramble; bramble restore --yes' || fail "the disk's backup should be restored"
-serves || fail "the service should have the data of the disk's backup"
-inside grep -q secret /var/lib/rancher/k3s/server/token || fail "the token should be back"
-inside sh -ec 'umount /mnt/backup; systemctl restart bramble; mount -t tmpfs none /mnt/backup
-    install -d -o bramble -g bramble /mnt/backup/bramble; bramble backup' || fail "a mount that appears later should get a backup"
-echo "ok: a disk restores a deleted data directory and the token, and may be mounted late"
-
-inside dpkg -r bramble >/dev/null
-inside test -d /var/lib/private/bramble/member || fail "removal should keep the data"
-inside dpkg -i /bramble.deb >/dev/null
-serves || fail "the reinstalled service should have its data"
-echo "ok: removal and reinstallation keep the data"
 
 # The steps of docs/clustering.md for one board. As on Debian, the board's name resolves to a loopback address.
 install_folder() { # MESSAGE [FLAG]

@@ -18,7 +18,7 @@ const LIST_PODS: &str = "bramble get /registry/pods/ --prefix -w fields | grep -
 
 /// Gives a board the stand-in for k3s's program, without a unit or data.
 fn add_k3s(boards: &Boards, number: u8) {
-    boards.sh(&format!("enter pi{number} 'cat >k3s; chmod +x k3s; ./k3s attach' <'{K3S}'")).success();
+    boards.sh(&format!("enter pi{number} 'cat >k3s; chmod +x k3s' <'{K3S}'")).success();
 }
 
 fn pack(boards: &Boards, number: u8, fixture: &str) {

@@ -5,18 +5,6 @@ set -eu
 server=/var/lib/rancher/k3s/server
 unit=/etc/systemd/system/k3s.service
 
-# Makes `systemctl show k3s` report the unit's command line too.
-attach() {
-    cp /run/bin/systemctl /run/systemctl
-    umount --lazy /run/bin/systemctl
-    cat >/run/bin/systemctl <<END
-#!/bin/sh
-[ "\$1 \${2:-}" != "show k3s" ] || sed -n 's|^ExecStart=\(.*\)|ExecStart={ path=/root/k3s ; argv[]=\1 ; }|p' $unit
-exec /run/systemctl "\$@"
-END
-    chmod +x /run/bin/systemctl
-}
-
 # install_server FLAG...
 install_server() {
     mkdir -p $server/db $server/tls /etc/rancher/k3s /etc/rancher/node
@@ -58,7 +46,6 @@ start() {
 
 case $1 in
 --version) echo 'k3s version v1.34.1+k3s1 (0)' ;;
-attach) attach ;;
 install) shift && install_server "$@" ;;
 server) reset_cluster "$@" ;;
 *) start ;;
