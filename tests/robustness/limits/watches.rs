@@ -73,7 +73,10 @@ fn check_watches(shape: Shape, connections: usize, streams: usize) {
     report(format!("{name}: all created"), format!("{:.2?}", started.elapsed()));
     report_memory(&server, "with these watches");
     let keys = shape.keys();
-    let seen: Vec<Vec<&String>> = (0..WATCHES).map(|n| keys.iter().filter(|key| shape.matches(n, key)).collect()).collect();
+    let seen: Vec<Vec<&String>> = match shape {
+        Shape::Distinct => keys.iter().map(|key| vec![key]).collect(),
+        _ => (0..WATCHES).map(|n| keys.iter().filter(|key| shape.matches(n, key)).collect()).collect(),
+    };
     let expected: usize = seen.iter().map(Vec::len).sum();
     let started = Instant::now();
     with_concurrent_client(&server, "with 10,000 watches", || {
