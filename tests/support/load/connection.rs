@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use crate::support::wire::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, MAX_WINDOW, PING, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE,
-    call, field, indexed_call,
+    call, indexed_call,
 };
 
 use super::fields::Fields;
