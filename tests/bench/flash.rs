@@ -1,4 +1,4 @@
-//! What the measurements of flash wear share.
+//! Helpers for the flash wear benchmarks.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the commands share between their command line and their output: flags, help, the connection and the formats.
+//! The shared front end of the commands: flags, help, the connection and the output formats.
 //!
 //! ```text
 //! flags.rs         the parser for etcdctl's command-line syntax

@@ -1,4 +1,4 @@
-//! What release 5cf61663 has stored: a server's description in its backups, and the records of its unfinished commands.
+//! Fixtures of release 5cf61663: a server's description in its backups, and the records of its unfinished commands.
 
 use super::interrupted::interrupt;
 use super::new_card::{assert_is_customised, customise};
