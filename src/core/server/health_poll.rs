@@ -33,7 +33,7 @@ pub(super) async fn poll_members(own: Handle, links: Links, timers: Arc<dyn Time
                 own.on_health_answer(member, None, committed);
                 continue;
             }
-            let response = links.request(member, Bytes::from_static(HEALTH_QUESTION));
+            let response = links.probe(member, Bytes::from_static(HEALTH_QUESTION));
             let own = own.clone();
             let record = async move {
                 let answer = response.await.ok().and_then(|bytes| HealthAnswer::decode(bytes).ok());

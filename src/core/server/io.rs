@@ -142,6 +142,14 @@ pub(super) trait PeerIo: Send {
     }
     /// Sends a peer request once. The outcome arrives as `Input::PeerResponse` with this number.
     fn request(&mut self, to: MemberId, number: u64, body: Bytes);
+    /// Like [`PeerIo::request`], but the request does not queue behind others.
+    fn probe(&mut self, to: MemberId, number: u64, body: Bytes) {
+        self.request(to, number, body);
+    }
+    /// A count of the bytes from a peer, which also rises while a long message arrives.
+    fn received_bytes(&self, _: MemberId) -> u64 {
+        0
+    }
     /// Starts to stream a snapshot to the recipient of `message`, which handles that message once it has
     /// all the data. The outcome arrives as `Input::SnapshotSent`. Reading `snapshot` blocks on the disk.
     fn send_snapshot(&mut self, message: Message, snapshot: Box<SnapshotReader>);

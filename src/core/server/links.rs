@@ -39,6 +39,21 @@ impl PeerLinks {
         PeerLinks { links, own: own.clone(), configured, _health_poll }
     }
 
+    /// Passes the outcome of a request to the event loop.
+    fn report(&self, number: u64, response: impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static) {
+        let own = self.own.clone();
+        let report = async move {
+            own.on_peer_response(
+                number,
+                response.await.map_err(|error| match error {
+                    Unreachable::NotSent => NoResponse::Unheard,
+                    Unreachable::Lost => NoResponse::Unknown,
+                }),
+            );
+        };
+        self.links.executor().spawn(report).detach();
+    }
+
     /// The transport, which also serves inbound peer connections.
     pub fn links(&self) -> &Links {
         &self.links
@@ -72,18 +87,15 @@ impl PeerIo for PeerLinks {
     }
 
     fn request(&mut self, to: MemberId, number: u64, body: Bytes) {
-        let own = self.own.clone();
-        let response = self.links.request(to, body);
-        let report = async move {
-            own.on_peer_response(
-                number,
-                response.await.map_err(|error| match error {
-                    Unreachable::NotSent => NoResponse::Unheard,
-                    Unreachable::Lost => NoResponse::Unknown,
-                }),
-            );
-        };
-        self.links.executor().spawn(report).detach();
+        self.report(number, self.links.request(to, body));
+    }
+
+    fn probe(&mut self, to: MemberId, number: u64, body: Bytes) {
+        self.report(number, self.links.probe(to, body));
+    }
+
+    fn received_bytes(&self, member: MemberId) -> u64 {
+        self.links.received_bytes(member)
     }
 
     fn send_snapshot(&mut self, message: Message, snapshot: Box<SnapshotReader>) {

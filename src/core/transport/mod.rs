@@ -8,12 +8,12 @@
 //! acceptor.rs    inbound connections            handshake.rs  identities, version and lane
 //! snapshot.rs    snapshot transfer, both sides  connection.rs read, write and keepalive loops
 //! discovery.rs   queries before joining         outbox.rs     bounded send queue
-//! dial.rs        peer URL to stream
+//! dial.rs        peer URL to stream             requests.rs   requests that await a response
 //! ```
 //!
 //! Each member opens its own connections to every peer, one per *lane*: one for small messages, one
-//! for entries, one for peer requests, and one for each snapshot. So a heartbeat never queues
-//! behind entries, nor entries behind a snapshot.
+//! for entries, one for peer requests, and one for each snapshot. Probes have another. So neither a
+//! heartbeat nor a probe queues behind data, and entries never queue behind a snapshot.
 //!
 //! A message for an unreachable or unknown member is sent over that member's inbound connection.
 //! Its peer URLs may be wrong, which only a working cluster can correct, or it may have a newer
@@ -34,6 +34,7 @@ mod handshake;
 mod message;
 mod outbox;
 mod peer;
+mod requests;
 mod snapshot;
 
 #[cfg(test)]
@@ -271,13 +272,17 @@ impl Links {
         to: MemberId,
         request: Bytes,
     ) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static + use<> {
-        let response = self.0.members().links.get(&to).and_then(|link| link.send_request(request));
-        async move {
-            match response {
-                Some(response) => response.await.unwrap_or(Err(Unreachable::Lost)),
-                None => Err(Unreachable::NotSent),
-            }
-        }
+        requests::outcome(self.0.members().links.get(&to).and_then(|link| link.peer().requests.send(request)))
+    }
+
+    /// Like [`Links::request`], for a small request that the peer answers at once. It waits behind no other kind.
+    pub(crate) fn probe(&self, to: MemberId, request: Bytes) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + use<> {
+        requests::outcome(self.0.members().links.get(&to).and_then(|link| link.peer().probes.send(request)))
+    }
+
+    /// The bytes that have arrived from `member` on any connection, including incomplete frames.
+    pub(crate) fn received_bytes(&self, member: MemberId) -> u64 {
+        self.0.members().links.get(&member).map_or(0, |link| link.peer().counts.received_bytes.get())
     }
 
     /// Sends the snapshot in `source` to the recipient of `announced`, a

@@ -1,13 +1,11 @@
 //! Outbound connections to a peer, with reconnection.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use event_listener::Event;
-use futures_channel::oneshot;
 use futures_lite::{AsyncReadExt, future};
 use smol::Task;
 
@@ -17,7 +15,8 @@ use super::frame::{self, Decoder, Frame};
 use super::handshake::{self, Hello, Lane, PREFACE, Refusal};
 use super::message::{self, Fields};
 use super::outbox::{Outbound, Outbox, Overflow, kind};
-use super::{Shared, Unreachable, WARN_INTERVAL};
+use super::requests::Requests;
+use super::{Shared, WARN_INTERVAL};
 use crate::metrics::PeerCounts;
 use crate::net::stream::Stream;
 use crate::net::timers::with_timeout;
@@ -47,10 +46,8 @@ pub struct Peer {
     url: AtomicUsize,
     urgent: Outbox,
     entries: Outbox,
-    requests: Outbox,
-    next_request: AtomicU64,
-    /// Requests that await a response, by request number.
-    in_flight: Mutex<HashMap<u64, ResponseSender>>,
+    pub requests: Requests,
+    pub probes: Requests,
     /// Notified when the peer connects to this member, which cuts the reconnection delay short.
     peer_dialed_in: Event,
     is_connected: AtomicBool,
@@ -67,13 +64,31 @@ struct ConnectionTimes {
     connected: Duration,
 }
 
-type ResponseSender = oneshot::Sender<Result<Bytes, Unreachable>>;
+/// One of the lasting connections to a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Channel {
+    Urgent,
+    Entries,
+    Requests,
+    /// A second connection of the request lane, for the small requests that must not queue behind data.
+    Probes,
+}
+
+impl Channel {
+    fn lane(self) -> Lane {
+        match self {
+            Channel::Urgent => Lane::Urgent,
+            Channel::Entries => Lane::Entries,
+            Channel::Requests | Channel::Probes => Lane::Requests,
+        }
+    }
+}
 
 /// The outbound connections to a member. Dropping the link closes them.
 pub struct Link {
     peer: Arc<Peer>,
     #[allow(dead_code)] // held so that dropping the link cancels them
-    tasks: [Task<()>; 3],
+    tasks: [Task<()>; 4],
 }
 
 impl Link {
@@ -84,16 +99,18 @@ impl Link {
             url: AtomicUsize::new(0),
             urgent: Outbox::new(URGENT_QUEUE_BYTES, Overflow::DropOldest),
             entries: Outbox::new(ENTRIES_QUEUE_BYTES, Overflow::Refuse),
-            requests: Outbox::new(REQUEST_QUEUE_BYTES, Overflow::Refuse),
-            next_request: AtomicU64::new(1),
-            in_flight: Mutex::default(),
+            requests: Requests::new(REQUEST_QUEUE_BYTES),
+            probes: Requests::new(URGENT_QUEUE_BYTES),
             peer_dialed_in: Event::new(),
             is_connected: AtomicBool::new(false),
             times: Mutex::default(),
             counts: shared.counts(id),
         });
-        let maintain_lane = |lane| shared.context.executor.spawn(maintain_lane(shared.clone(), peer.clone(), lane));
-        Link { tasks: [maintain_lane(Lane::Urgent), maintain_lane(Lane::Entries), maintain_lane(Lane::Requests)], peer }
+        let channels = [Channel::Urgent, Channel::Entries, Channel::Requests, Channel::Probes];
+        Link {
+            tasks: channels.map(|channel| shared.context.executor.spawn(maintain(shared.clone(), peer.clone(), channel))),
+            peer,
+        }
     }
 
     pub fn peer(&self) -> Arc<Peer> {
@@ -130,18 +147,6 @@ impl Link {
             self.peer.counts.sent_failures.inc();
         }
     }
-
-    /// Queues a request. Returns `None` if the request queue is full.
-    pub fn send_request(&self, request: Bytes) -> Option<oneshot::Receiver<Result<Bytes, Unreachable>>> {
-        let (response, receiver) = oneshot::channel();
-        let number = self.peer.next_request.fetch_add(1, Ordering::Relaxed);
-        self.peer.in_flight().insert(number, response);
-        if self.peer.requests.push(Outbound::Request(number, request)) {
-            return Some(receiver);
-        }
-        self.peer.in_flight().remove(&number);
-        None
-    }
 }
 
 impl Peer {
@@ -150,63 +155,51 @@ impl Peer {
         self.urls.get(index).map_or("", |url| url)
     }
 
-    fn outbox(&self, lane: Lane) -> &Outbox {
-        match lane {
-            Lane::Entries => &self.entries,
-            Lane::Requests => &self.requests,
-            _ => &self.urgent,
+    fn outbox(&self, channel: Channel) -> &Outbox {
+        match channel {
+            Channel::Urgent => &self.urgent,
+            Channel::Entries => &self.entries,
+            Channel::Requests => &self.requests.outbox,
+            Channel::Probes => &self.probes.outbox,
         }
-    }
-
-    fn in_flight(&self) -> MutexGuard<'_, HashMap<u64, ResponseSender>> {
-        self.in_flight.lock().expect("lock poisoned")
     }
 
     fn times(&self) -> MutexGuard<'_, ConnectionTimes> {
         self.times.lock().expect("lock poisoned")
     }
 
-    /// Cleans up after the lane's connection was lost or could not be established.
-    fn on_disconnect(&self, lane: Lane) {
-        match lane {
+    /// Cleans up after the channel's connection was lost or could not be established.
+    fn on_disconnect(&self, channel: Channel) {
+        match channel {
             // Raft resends the entries once the peer reports its log position.
-            Lane::Entries => {
+            Channel::Entries => {
                 let lost = self.entries.clear().iter().filter(|outbound| matches!(outbound, Outbound::Message(_))).count();
                 self.counts.sent_failures.add(lost as u64);
             }
-            Lane::Requests => {
-                let mut in_flight = self.in_flight();
-                for outbound in self.requests.clear() {
-                    if let Outbound::Request(number, _) = outbound {
-                        in_flight.remove(&number).map(|response| response.send(Err(Unreachable::NotSent)));
-                    }
-                }
-                for (_, response) in in_flight.drain() {
-                    drop(response.send(Err(Unreachable::Lost)));
-                }
-            }
+            Channel::Requests => self.requests.fail_all(),
+            Channel::Probes => self.probes.fail_all(),
             // The latest votes and heartbeats stay queued for the next connection, although they
             // will be stale.
-            _ => self.counts.sent_failures.inc(),
+            Channel::Urgent => self.counts.sent_failures.inc(),
         }
     }
 }
 
-/// Keeps one lane connected, reconnecting with exponential backoff. The request lane connects only
-/// on demand.
-async fn maintain_lane(shared: Arc<Shared>, peer: Arc<Peer>, lane: Lane) {
+/// Keeps one channel connected, reconnecting with exponential backoff. Those for requests connect
+/// only on demand.
+async fn maintain(shared: Arc<Shared>, peer: Arc<Peer>, channel: Channel) {
     let timers = &*shared.context.timers;
     let mut backoff = BACKOFF.0;
     loop {
-        if lane == Lane::Requests {
-            peer.requests.wait_nonempty().await;
+        if channel.lane() == Lane::Requests {
+            peer.outbox(channel).wait_nonempty().await;
         }
         let peer_dialed_in = peer.peer_dialed_in.listen();
         let tried = peer.url.load(Ordering::Relaxed);
-        match open(&shared, &peer, lane).await {
+        match open(&shared, &peer, channel.lane()).await {
             Ok(stream) => {
                 let began = timers.now();
-                run_lane(&shared, &peer, lane, stream).await;
+                run_connection(&shared, &peer, channel, stream).await;
                 // Reset the backoff after a connection that lasted.
                 if timers.now().saturating_sub(began) > OPEN_TIMEOUT {
                     backoff = BACKOFF.0;
@@ -214,37 +207,37 @@ async fn maintain_lane(shared: Arc<Shared>, peer: Arc<Peer>, lane: Lane) {
             }
             Err(why) => {
                 let text = format!("cannot connect to member {} at {}: {why}", peer.id, peer.url());
-                // The other lanes fail for the same reason.
-                if lane == Lane::Urgent && shared.throttle.should_log(&text, WARN_INTERVAL, timers.now()) {
+                // The other channels fail for the same reason.
+                if channel == Channel::Urgent && shared.throttle.should_log(&text, WARN_INTERVAL, timers.now()) {
                     log::warn!(member:% = peer.id, url:% = peer.url(); "cannot connect to peer, retrying: {why}");
                 }
-                // Advance once for all lanes that tried this URL: two steps could lead back to it.
+                // Advance once for all channels that tried this URL: two steps could lead back to it.
                 let _ = peer.url.compare_exchange(tried, tried.wrapping_add(1), Ordering::Relaxed, Ordering::Relaxed);
             }
         }
-        peer.on_disconnect(lane);
+        peer.on_disconnect(channel);
         future::or(timers.sleep(backoff), peer_dialed_in).await;
         backoff = (backoff * 2).min(BACKOFF.1);
     }
 }
 
 /// Drives one outbound connection until it ends.
-async fn run_lane(shared: &Arc<Shared>, peer: &Peer, lane: Lane, stream: Stream) {
+async fn run_connection(shared: &Arc<Shared>, peer: &Peer, channel: Channel, stream: Stream) {
     let params = Params {
         timers: &*shared.context.timers,
         counts: &peer.counts,
         frame_limit: shared.context.frame_limit,
-        keepalive: Some(if lane == Lane::Urgent { kind::PING } else { kind::BEAT }),
+        keepalive: Some(if channel == Channel::Urgent { kind::PING } else { kind::BEAT }),
     };
-    if lane != Lane::Urgent {
-        let end = drive(stream, peer.outbox(lane), params, &mut ResponseHandler { shared, peer }).await;
-        return log::debug!(member:% = peer.id, lane:? = lane; "lost a connection to peer: {end}");
+    if channel != Channel::Urgent {
+        let end = drive(stream, peer.outbox(channel), params, &mut ResponseHandler { shared, peer, channel }).await;
+        return log::debug!(member:% = peer.id, lane:? = channel; "lost a connection to peer: {end}");
     }
     log::info!(member:% = peer.id, url:% = peer.url(); "connected to peer");
     // Start scripts conclude from etcd's text that the cluster still accepts this member.
     log::info!("local-member-id":% = shared.own.member, "remote-peer-id":% = peer.id; "established TCP streaming connection with remote peer");
     let active = Active::new(peer, params.timers.now());
-    let end = drive(stream, &peer.urgent, params, &mut ResponseHandler { shared, peer }).await;
+    let end = drive(stream, &peer.urgent, params, &mut ResponseHandler { shared, peer, channel }).await;
     drop(active);
     peer.counts.disconnected.inc();
     log::warn!(member:% = peer.id, url:% = peer.url(); "lost the connection to peer: {end}");
@@ -278,6 +271,7 @@ impl Drop for Active<'_> {
 struct ResponseHandler<'a> {
     shared: &'a Arc<Shared>,
     peer: &'a Peer,
+    channel: Channel,
 }
 
 impl FrameHandler for ResponseHandler<'_> {
@@ -287,8 +281,8 @@ impl FrameHandler for ResponseHandler<'_> {
             kind::RESPONSE => {
                 let mut fields = Fields(frame.body);
                 let number = fields.number()?;
-                // The caller may have stopped waiting.
-                self.peer.in_flight().remove(&number).map(|response| response.send(Ok(fields.0)));
+                let requests = if self.channel == Channel::Probes { &self.peer.probes } else { &self.peer.requests };
+                requests.complete(number, fields.0);
                 Ok(())
             }
             _ => Err(UNEXPECTED_FRAME.into()),

@@ -33,6 +33,10 @@ pub(super) struct Failover {
     due: Duration,
     /// The latest term whose leader has responded to a probe.
     probed_term: Option<Term>,
+    /// The count of the leader's bytes at the last poll.
+    received_bytes: u64,
+    /// The last response to a probe was a refusal, so the leader's bytes say nothing in its favour.
+    is_refused: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,7 +45,7 @@ enum State {
     Idle,
     Leading,
     /// No probe of this leader has had a response. Silence proves nothing yet, because the connection
-    /// for peer requests may be slow to open, or impossible in this direction.
+    /// for probes may be slow to open, or impossible in this direction.
     Connecting(MemberId),
     Watching {
         leader: MemberId,
@@ -56,7 +60,15 @@ enum State {
 impl Failover {
     pub fn new(settings: &Settings) -> Failover {
         let Settings { fast_failover, election_timeout, .. } = *settings;
-        Failover { is_enabled: fast_failover, election_timeout, state: State::Idle, due: Duration::MAX, probed_term: None }
+        Failover {
+            is_enabled: fast_failover,
+            election_timeout,
+            state: State::Idle,
+            due: Duration::MAX,
+            probed_term: None,
+            received_bytes: 0,
+            is_refused: false,
+        }
     }
 
     /// Whether the peer request with this number is a probe.
@@ -122,6 +134,11 @@ impl Failover {
         match &mut self.state {
             State::Connecting(leader) => probe(*leader, core.term(), peers),
             State::Watching { leader, silent_intervals } => {
+                // On a saturated link, entries may arrive while heartbeats and responses are being retransmitted.
+                let earlier = std::mem::replace(&mut self.received_bytes, peers.received_bytes(*leader));
+                if self.received_bytes != earlier && !self.is_refused {
+                    *silent_intervals = 0;
+                }
                 *silent_intervals += 1;
                 if *silent_intervals < SILENT_INTERVALS {
                     return probe(*leader, core.term(), peers);
@@ -139,9 +156,10 @@ impl Failover {
     /// so shown that it checks the term of forwarded proposals.
     pub fn on_response(&mut self, number: u64, response: Result<Bytes, NoResponse>, core: &mut Core) -> bool {
         let is_current = number & !PROBE == core.term().0;
-        let Some(response) = response.ok().filter(|_| is_current).and_then(|bytes| decode_response(bytes).ok()) else {
-            return false;
-        };
+        let (Ok(bytes), true) = (response, is_current) else { return false };
+        let response = decode_response(bytes);
+        self.is_refused = !response.as_ref().is_ok_and(|response| response.leader_term == core.term().0);
+        let Ok(response) = response else { return false };
         if response.leader_term == 0 && matches!(self.state, State::Connecting(_)) {
             self.state = State::FollowingFirstRelease;
         }
@@ -158,5 +176,5 @@ impl Failover {
 }
 
 fn probe(leader: MemberId, term: Term, peers: &mut dyn PeerIo) {
-    peers.request(leader, PROBE | term.0, encode_request(&PeerQuestion { probe: true, ..PeerQuestion::default() }));
+    peers.probe(leader, PROBE | term.0, encode_request(&PeerQuestion { probe: true, ..PeerQuestion::default() }));
 }
