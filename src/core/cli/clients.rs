@@ -15,8 +15,6 @@ use crate::rpc::conn::{ConnectionServer, Listener, ListenerServices};
 use crate::server::Handle;
 use crate::transport::TransportContext;
 
-/// How long the requests in flight may take to finish at a member that has left service and makes no progress.
-const STUCK_GRACE: Duration = Duration::from_millis(300);
 const LEARNER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The bound client listeners.
@@ -106,19 +104,9 @@ async fn follow(member: Handle, mut is_serving: bool, connections: Arc<Connectio
             };
             future::or(member.left_service(), promoted).await;
         } else {
-            future::or(member.returned_to_service(), disconnect_while_stuck(&member, &connections)).await;
+            member.returned_to_service().await;
         }
         is_serving = !is_serving;
         connections.set_suspended(!is_serving);
-    }
-}
-
-/// Never resolves.
-async fn disconnect_while_stuck(member: &Handle, connections: &ConnectionServer) {
-    loop {
-        Timer::after(STUCK_GRACE).await;
-        if member.is_stuck() {
-            connections.disconnect_drained();
-        }
     }
 }

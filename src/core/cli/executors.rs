@@ -1,7 +1,7 @@
 //! The threads that serve connections, and their replacement when a read of the disk blocks one.
 //!
-//! Small reads run inside the connection's task, because a switch of threads costs more than the read. If the kernel has evicted
-//! the page and the disk stalls, a new thread takes over the other connections.
+//! Small reads run on the connection's thread, because a switch of threads costs more than the read. If the kernel has evicted
+//! the page and the disk stalls, a new thread takes over the other tasks.
 
 use std::io;
 use std::num::NonZero;
@@ -76,7 +76,11 @@ impl Worker {
     fn spawn(&mut self, run: impl FnOnce(Arc<Poller>, &Executor<'static>) + Send + 'static) -> io::Result<()> {
         let poller = self.poller.clone();
         let executor = self.executor.clone();
-        self.threads.push(thread::Builder::new().name(self.name.clone()).spawn(move || run(poller, &executor))?);
+        let work = move || {
+            disk_reads::set_executor(executor.clone());
+            run(poller, &executor);
+        };
+        self.threads.push(thread::Builder::new().name(self.name.clone()).spawn(work)?);
         Ok(())
     }
 

@@ -2,9 +2,12 @@
 //!
 //! Samples are counted rather than timed, so a pause of the whole process is no stall. Without a monitor, no read ever hangs.
 
+use std::cell::OnceCell;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
+
+use smol::{Executor, Task};
 
 /// The time between two calls of [`sample`].
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -16,6 +19,21 @@ static HUNG_INTERVALS: AtomicU32 = AtomicU32::new(0);
 thread_local! {
     /// Changes at the start and the end of each read, and is odd in between. Only its own thread writes it.
     static MARK: Arc<AtomicU32> = register();
+    /// The executor that this thread runs, if another thread takes it over when a read hangs.
+    static EXECUTOR: OnceCell<Arc<Executor<'static>>> = const { OnceCell::new() };
+}
+
+/// Lets [`spawn`] use `executor` on the calling thread.
+pub(crate) fn set_executor(executor: Arc<Executor<'static>>) {
+    EXECUTOR.with(|own| _ = own.set(executor));
+}
+
+/// Runs a short read where it cannot block the calling task. Unless a read hangs already, that costs no switch of threads.
+pub(crate) fn spawn<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> Task<T> {
+    EXECUTOR.with(|executor| match executor.get() {
+        Some(executor) => executor.spawn(async { if is_hung() { smol::unblock(read).await } else { read() } }),
+        None => smol::unblock(read),
+    })
 }
 
 /// Marks the calling thread as reading, or as not reading, until it is dropped. Guards may nest.

@@ -19,7 +19,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures_lite::{AsyncRead, AsyncWrite};
@@ -166,7 +166,7 @@ impl Poller {
     fn adopt(self: &Arc<Poller>, socket: OwnedFd) -> io::Result<PolledSocket> {
         let readiness = Arc::new(Readiness::default());
         let index = self.sockets().insert(readiness.clone());
-        let adopted = PolledSocket { socket: Arc::new(socket), readiness, index, poller: self.clone() };
+        let adopted = PolledSocket { socket, readiness, index, poller: self.clone() };
         let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
         epoll::add(&self.epoll, &adopted.socket, EventData::new_u64(index as u64), flags)?;
         Ok(adopted)
@@ -225,17 +225,10 @@ impl Readiness {
 
 /// A socket registered with the poller of the thread that serves it.
 pub struct PolledSocket {
-    socket: Arc<OwnedFd>,
+    socket: OwnedFd,
     readiness: Arc<Readiness>,
     index: usize,
     poller: Arc<Poller>,
-}
-
-impl PolledSocket {
-    /// Lets another thread shut the socket down.
-    pub(crate) fn descriptor(&self) -> Weak<OwnedFd> {
-        Arc::downgrade(&self.socket)
-    }
 }
 
 /// Closing the socket removes it from the epoll set.

@@ -11,12 +11,11 @@ use super::status::Latch;
 
 /// The time between two decisions. Steps are counted rather than timed, so that a pause of the process is no lack of progress.
 pub(super) const STEP: Duration = Duration::from_millis(200);
-/// A member returns after this long without any symptom.
-const RECOVERY: Duration = Duration::from_secs(1);
-/// It also returns after this long without cover by the peers. An election takes less.
-const MAX_UNCOVERED: Duration = Duration::from_secs(3);
-/// A member that trails its peers by no more than this keeps up with them.
-const NORMAL_LAG: Duration = Duration::from_millis(400);
+/// How long any stall may last before it counts as a fault. A Kubernetes component repeats a hung renewal of its election after
+/// 5 s, only once, and that attempt must reach another member.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(4);
+/// A change that has lasted this long is more than jitter.
+const SETTLE: Duration = Duration::from_secs(1);
 
 /// Why a member has left service. If several apply, the first counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,25 +24,17 @@ pub(crate) enum Absence {
     ReadStalled,
     /// It lacks entries from before its start.
     CatchingUp,
-    /// It has not applied an entry that a peer has.
+    /// It applies nothing, although a peer has applied more.
     Behind,
-    /// It lacks disk space or memory, and the others do not.
+    /// It lacks disk space or memory, or too many rows wait for a checkpoint.
     Exhausted,
-    /// It admits no write until a checkpoint completes.
-    CheckpointStalled,
-    /// It hears from the leader, but cannot forward requests to it.
+    /// It has a leader, but cannot forward requests to it.
     CannotDialLeader,
 }
 
 impl Absence {
-    const ALL: [Absence; 6] = [
-        Absence::ReadStalled,
-        Absence::CatchingUp,
-        Absence::Behind,
-        Absence::Exhausted,
-        Absence::CheckpointStalled,
-        Absence::CannotDialLeader,
-    ];
+    const ALL: [Absence; 5] =
+        [Absence::ReadStalled, Absence::CatchingUp, Absence::Behind, Absence::Exhausted, Absence::CannotDialLeader];
 
     /// A predicate for "this member".
     pub fn describe(self) -> &'static str {
@@ -51,8 +42,7 @@ impl Absence {
             Absence::ReadStalled => "waits for a read of its disk",
             Absence::CatchingUp => "has not caught up since its start",
             Absence::Behind => "has fallen behind",
-            Absence::Exhausted => "has run out of disk space or memory",
-            Absence::CheckpointStalled => "waits for its disk to complete a checkpoint",
+            Absence::Exhausted => "lacks disk space or memory, or waits for a checkpoint",
             Absence::CannotDialLeader => "cannot connect to the leader",
         }
     }
@@ -62,14 +52,9 @@ impl Absence {
         matches!(self, Absence::CatchingUp | Absence::Behind)
     }
 
-    /// How long the symptom must last before the member leaves.
+    /// How long the symptom must last before the member leaves. A catch-up is no stall, and would serve old data meanwhile.
     fn patience(self) -> Duration {
-        match self {
-            Absence::ReadStalled => Duration::from_millis(1400),
-            Absence::CatchingUp => NORMAL_LAG + STEP,
-            Absence::Behind | Absence::CheckpointStalled => Duration::from_secs(2),
-            Absence::Exhausted | Absence::CannotDialLeader => STEP,
-        }
+        if self == Absence::CatchingUp { SETTLE } else { PATIENCE }
     }
 }
 
@@ -82,22 +67,18 @@ pub(super) struct Facts {
     /// The cluster has a leader, and this member has not caught up with it since its start.
     pub is_catching_up: bool,
     pub is_exhausted: bool,
-    pub is_backlogged: bool,
     pub cannot_dial_leader: bool,
-    pub is_sync_overdue: bool,
-    /// A joining member knows no other voter yet, and so has no reports.
-    pub is_joining: bool,
     pub peers: Peers,
 }
 
 impl Facts {
     /// Whether the other members can serve in place of one with this absence.
     fn is_covered(self, absence: Absence) -> bool {
-        match absence {
-            Absence::CatchingUp => self.peers.applied.is_some() || self.is_joining,
-            Absence::ReadStalled | Absence::Behind | Absence::CannotDialLeader => self.peers.applied.is_some(),
-            Absence::Exhausted | Absence::CheckpointStalled => self.peers.have_spare_quorum,
-        }
+        if absence == Absence::Exhausted { self.peers.have_spare_quorum } else { self.peers.applied.is_some() }
+    }
+
+    fn trails_peers(self) -> bool {
+        self.peers.applied.is_some_and(|applied| self.applied < applied)
     }
 }
 
@@ -123,13 +104,9 @@ struct State {
     absence: Option<Absence>,
     /// The facts of the last step.
     facts: Facts,
-    /// An index that a peer has applied and this member has not.
-    awaited: Option<u64>,
     /// How long the symptom of each [`Absence`] has lasted.
     symptoms: [Duration; Absence::ALL.len()],
-    /// How long the member has trailed its peers without applying anything.
-    standstill: Duration,
-    /// How long it has had no symptom.
+    /// How long the cause of its absence has been gone.
     recovered: Duration,
     /// How long the peers have not covered its absence.
     uncovered: Duration,
@@ -142,59 +119,31 @@ fn prolong(lasted: Duration, holds: bool) -> Duration {
 
 impl State {
     fn next(self, facts: Facts) -> State {
-        let mut next = self.measure(facts);
-        let is_cause = |cause: &Absence| next.symptoms[*cause as usize] >= cause.patience() && facts.is_covered(*cause);
-        next.absence = match (Absence::ALL.into_iter().find(is_cause), self.absence) {
-            (Some(cause), _) => Some(cause),
-            // A catch-up is no fault that could return.
-            (None, Some(Absence::CatchingUp)) if !facts.is_catching_up => None,
-            (None, _) if next.recovered >= RECOVERY || next.uncovered >= MAX_UNCOVERED => None,
-            (None, absence) => absence,
-        };
-        next
-    }
-
-    /// Advances the durations.
-    fn measure(self, facts: Facts) -> State {
-        let is_missing = |index: &u64| facts.applied < *index;
-        let still_awaited = self.awaited.filter(is_missing);
-        let awaited = still_awaited.or(facts.peers.applied.filter(is_missing));
         let symptoms = Absence::ALL.map(|absence| {
             let lasted = self.symptoms[absence as usize];
             match absence {
                 Absence::ReadStalled => facts.read_pending,
                 Absence::CatchingUp => prolong(lasted, facts.is_catching_up),
-                Absence::Behind => prolong(lasted, still_awaited.is_some()),
+                // The peers' silence ends no standstill.
+                Absence::Behind => {
+                    prolong(lasted, facts.applied == self.facts.applied && (facts.trails_peers() || !lasted.is_zero()))
+                }
                 Absence::Exhausted => prolong(lasted, facts.is_exhausted),
-                Absence::CheckpointStalled => prolong(lasted, facts.is_backlogged),
                 Absence::CannotDialLeader => prolong(lasted, facts.cannot_dial_leader),
             }
         });
-        let is_harmless = |absence: Absence| {
-            let is_brief = symptoms[absence as usize] < absence.patience().min(NORMAL_LAG + STEP);
-            let is_shared_by_peers = self.absence != Some(absence) && !facts.is_covered(absence);
-            is_brief || is_shared_by_peers
+        let recovered = prolong(self.recovered, self.absence.is_some_and(|cause| symptoms[cause as usize] <= STEP));
+        let uncovered = prolong(self.uncovered, self.absence.is_some_and(|cause| !facts.is_covered(cause)));
+        let is_cause = |cause: &Absence| symptoms[*cause as usize] >= cause.patience() && facts.is_covered(*cause);
+        let absence = match Absence::ALL.into_iter().find(is_cause) {
+            Some(cause) => Some(cause),
+            // A catch-up is no fault that could return.
+            None if self.absence == Some(Absence::CatchingUp) && !facts.is_catching_up => None,
+            None if recovered >= SETTLE && !facts.trails_peers() => None,
+            None if uncovered >= PATIENCE => None,
+            None => self.absence,
         };
-        let is_well = Absence::ALL.into_iter().all(is_harmless) && !facts.is_sync_overdue;
-        State {
-            absence: self.absence,
-            facts,
-            awaited,
-            symptoms,
-            standstill: prolong(self.standstill, awaited.is_some() && facts.applied == self.facts.applied),
-            recovered: prolong(self.recovered, is_well),
-            uncovered: prolong(self.uncovered, self.absence.is_some_and(|absence| !facts.is_covered(absence))),
-        }
-    }
-
-    fn is_stuck(self) -> bool {
-        match self.absence {
-            None => false,
-            Some(Absence::CatchingUp | Absence::Behind | Absence::Exhausted) => self.standstill >= NORMAL_LAG,
-            Some(absence @ (Absence::ReadStalled | Absence::CheckpointStalled | Absence::CannotDialLeader)) => {
-                self.symptoms[absence as usize] >= absence.patience()
-            }
-        }
+        State { absence, facts, symptoms, recovered, uncovered }
     }
 }
 
@@ -228,9 +177,9 @@ impl Availability {
         self.lock().absence
     }
 
-    /// Whether the member is out of service, and its requests in flight would wait in vain.
-    pub fn is_stuck(&self) -> bool {
-        self.lock().is_stuck()
+    /// Whether the member has had this symptom for [`SETTLE`], in or out of service.
+    pub fn has_symptom(&self, absence: Absence) -> bool {
+        self.lock().symptoms[absence as usize] >= SETTLE
     }
 
     pub fn peers(&self) -> Peers {
@@ -247,9 +196,8 @@ mod tests {
     use super::*;
 
     /// Each character is a second in which the peers apply entries: `.` is healthy, `s` applies nothing, `l` lags by two
-    /// seconds, `n` has just started, `r` hangs in a read, `f` is full, `c` is backlogged, `d` cannot dial the leader, and `o` has
-    /// an overdue sync. In upper case, the peers have the same fault. The result has the letter of the absence at the end of each
-    /// second, in upper case if the member is stuck.
+    /// seconds, `n` has just started, `r` hangs in a read, `f` is full, and `d` cannot dial the leader. In upper case, the peers
+    /// have the same fault. The result has the letter of the absence at the end of each second.
     fn absences(seconds: &str) -> String {
         let mut state = State::default();
         let mut result = String::new();
@@ -267,18 +215,14 @@ mod tests {
                     read_pending: prolong(state.facts.read_pending, fault == 'r'),
                     is_catching_up: fault == 'n',
                     is_exhausted: fault == 'f',
-                    is_backlogged: fault == 'c',
                     cannot_dial_leader: fault == 'd',
-                    is_sync_overdue: fault == 'o',
-                    is_joining: false,
                     peers: Peers {
                         applied: (!"SNRD".contains(second)).then_some(index),
                         have_spare_quorum: !second.is_uppercase(),
                     },
                 });
             }
-            let letter = state.absence.map_or('.', |absence| char::from(b"rnsfcd"[absence as usize]));
-            result.push(if state.is_stuck() { letter.to_ascii_uppercase() } else { letter });
+            result.push(state.absence.map_or('.', |absence| char::from(b"rnsfd"[absence as usize])));
         }
         result
     }
@@ -286,20 +230,18 @@ mod tests {
     #[test]
     fn member_is_absent_only_while_it_fails_and_others_can_serve() {
         for (seconds, expected) in [
-            (".ss.r.c.ooo.", "............"),
-            (".ssss..", "...SS.."),
-            ("llllllll..", "..ssssss.."),
-            ("nnn.", "NNN."),
-            (".rrr..", "..RR.."),
-            (".ff..", ".ff.."),
-            (".ccc..", "..CC.."),
-            (".dd..", ".DD.."),
-            ("NN.FFSSSRRRCCCDD.", "................."),
-            (".fFfFFFF", ".fffff.."),
-            (".sssFF", "...S.."),
-            (".sssSSSS", "...SSS.."),
-            (".sssooo..", "...Ssss.."),
-            ("f.f.f.f.f.", "f.f.f.f.f."),
+            (".sss.rrr.fff.ddd.", "................."),
+            (".sssss..", "....ss.."),
+            (".rrrrr..", "....rr.."),
+            (".fffff..", "....ff.."),
+            (".ddddd..", "....dd.."),
+            ("NNnnNn.", "..nnnn."),
+            ("llllllll", "........"),
+            (".sssslll.", "....ssss."),
+            ("FFFFFSSSSSRRRRRDDDDD.", "....................."),
+            ("ffffFfFFFFF", "...ffffff.."),
+            (".ssssSSSSS", "....ssss.."),
+            ("ffff.f.f.f.f.", "...f........."),
         ] {
             assert_eq!(absences(seconds), expected, "{seconds}");
         }

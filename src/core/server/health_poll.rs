@@ -25,7 +25,7 @@ pub(super) async fn poll_members(own: Handle, links: Links, timers: Arc<dyn Time
         // A single member has nothing to decide between two rounds.
         stride = if step == 0 && own.members().len() == 1 { STEPS_PER_ROUND } else { 1 };
         let uptime = timers.now().saturating_sub(started);
-        own.update_availability();
+        own.update_availability(|member| links.is_connected(member));
         let (members, committed) = own.start_health_round(step == 0);
         for member in members {
             // A question to a disconnected member would only add connection attempts.

@@ -53,7 +53,7 @@ pub async fn range(api: &Api, ctx: &RequestContext<'_>, request: RangeRequest) -
     let (RangeResult { revision, count, more, rows }, reservation) = select_rows(api, ctx, &request).await?;
     // Capturing the header would take this future above 1 KiB, where glibc's allocator is slower.
     let server = api.server.clone();
-    let defer_long = !ctx.charges_first_chunk || !ctx.response_budget.allows(usize::MAX);
+    let defer_long = !ctx.charges_first_chunk || !ctx.response_budget.allows(usize::MAX) || needs_own_task(&server, &rows);
     let (rows, (mut first, rest)) =
         read(&api.server, rows, move |rows| encode_first_chunk(rows, &server.header(revision), defer_long)).await?;
     if rows.is_empty() {
@@ -214,27 +214,32 @@ fn chunks(server: Handle, first: Bytes, rows: Rows, target: usize, tail: Bytes) 
     stream::once(std::future::ready(first)).chain(rest)
 }
 
-/// Like [`read_with`], inline for few rows.
+/// Like [`read_with`], which is short for few rows.
 fn read<T: Send + 'static>(
     server: &Handle,
     rows: Rows,
     work: impl FnOnce(&mut Rows) -> Result<T, Fault> + Send + 'static,
 ) -> impl Future<Output = Result<(Rows, T), Error>> {
-    let is_inline = rows.len() <= INLINE_ROWS;
-    read_with(server, rows, is_inline, work)
+    let is_short = rows.len() <= INLINE_ROWS;
+    read_with(server, rows, is_short, work)
 }
 
-/// Runs `work` on `rows`, inline or on the blocking pool, and then releases the read transaction.
+/// Whether a read of `rows` must not block the connection's task, which has to send a GOAWAY if the member leaves service.
+fn needs_own_task(server: &Handle, rows: &Rows) -> bool {
+    (server.may_leave_service() || disk_reads::is_hung()) && rows.may_read_disk()
+}
+
+/// Runs `work` on `rows`, and then releases the read transaction. Unless it `is_short`, it runs on the blocking pool.
 async fn read_with<T>(
     server: &Handle,
     mut rows: Rows,
-    is_inline: bool,
+    is_short: bool,
     work: impl FnOnce(&mut Rows) -> Result<T, Fault> + Send + 'static,
 ) -> Result<(Rows, T), Error>
 where
     T: Send + 'static,
 {
-    let is_inline = is_inline && !(disk_reads::is_hung() && rows.may_read_disk());
+    let is_inline = is_short && !needs_own_task(server, &rows);
     if !is_inline {
         // This bounds read transactions by the number of threads, not by the number of waiting
         // clients.
@@ -245,7 +250,12 @@ where
         rows.release_reader();
         Ok((rows, result))
     };
-    let outcome = if is_inline { read() } else { smol::unblock(read).await };
+    let outcome = if is_inline {
+        read()
+    } else {
+        let task = if is_short { disk_reads::spawn(read) } else { smol::unblock(read) };
+        task.await
+    };
     outcome.map_err(|fault: Fault| {
         server.fail(fault);
         Error::Stopped

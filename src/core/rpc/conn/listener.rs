@@ -32,7 +32,7 @@ use crate::config::{ListenAddr, ListenUrl};
 use crate::error::Fault;
 use crate::metrics::LOCAL_CLIENTS;
 use crate::net::local::is_local;
-use crate::net::poller::{PolledSocket, adopt};
+use crate::net::poller::adopt;
 use crate::net::stream::Stream;
 use crate::net::timers::with_timeout;
 use crate::net::tls::{Negotiated, Protocol, TlsAcceptor};
@@ -132,18 +132,14 @@ enum Accepted {
 impl Accepted {
     /// Registers the socket with the current thread's poller, or with async-net if the thread has
     /// none.
-    fn open(self, registration: &Registration) -> io::Result<Stream> {
-        let register = |adopted: PolledSocket| {
-            registration.set_socket(adopted.descriptor());
-            Stream::new(adopted)
-        };
+    fn open(self) -> io::Result<Stream> {
         match self {
             Accepted::Tcp(socket) => Ok(match adopt(socket.into())? {
-                Ok(adopted) => register(adopted),
+                Ok(adopted) => Stream::new(adopted),
                 Err(socket) => Stream::new(async_net::TcpStream::try_from(TcpStream::from(socket))?),
             }),
             Accepted::Unix(socket) => Ok(match adopt(socket.into())? {
-                Ok(adopted) => register(adopted),
+                Ok(adopted) => Stream::new(adopted),
                 Err(socket) => Stream::new(async_net::unix::UnixStream::try_from(UnixStream::from(socket))?),
             }),
         }
@@ -306,7 +302,7 @@ impl ConnectionServer {
         services: ListenerServices,
         mut registration: Registration,
     ) {
-        let stream = socket.open(&registration);
+        let stream = socket.open();
         let secured = async { secure(stream?, addr.ip(), endpoint.security.clone()).await };
         let secured = with_timeout(&**self.timers(), HANDSHAKE_TIMEOUT, secured);
         let stopped = async {

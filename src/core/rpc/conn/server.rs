@@ -96,11 +96,6 @@ impl ConnectionServer {
         self.registry.set_suspended(is_suspended);
     }
 
-    /// Closes the connections that the suspension has not drained yet, so that their clients can retry elsewhere.
-    pub(crate) fn disconnect_drained(&self) {
-        self.registry.disconnect_drained();
-    }
-
     pub(super) fn register(&self) -> Registration {
         self.registry.register()
     }

@@ -1,9 +1,8 @@
 //! Tracks open connections, for graceful shutdown and for eviction at the connection limit.
 
 use std::collections::{BTreeMap, HashMap};
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 /// The shutdown phase of a connection.
@@ -31,7 +30,6 @@ pub struct Registry {
 #[derive(Default)]
 struct Connections {
     wakers: HashMap<u64, Option<Waker>>,
-    sockets: HashMap<u64, Weak<OwnedFd>>,
     /// The connections that may be evicted, oldest first, each with its eviction flag.
     unidentified: BTreeMap<u64, Arc<AtomicBool>>,
     /// The task that waits for the last connection to close.
@@ -76,15 +74,6 @@ impl Registry {
         }
         self.is_suspended.store(is_suspended, Ordering::Release);
         self.lock().wakers.values().flatten().for_each(Waker::wake_by_ref);
-    }
-
-    /// Shuts down the sockets that were accepted before the suspension. Their tasks take no part, because they may be blocked.
-    pub(super) fn disconnect_drained(&self) {
-        let limit = self.suspended_at_id.load(Ordering::Relaxed);
-        for socket in self.lock().sockets.extract_if(|id, _| *id < limit).filter_map(|(_, socket)| socket.upgrade()) {
-            // The client may have disconnected already.
-            _ = rustix::net::shutdown(&socket, rustix::net::Shutdown::Both);
-        }
     }
 
     /// Ready when no connection is open.
@@ -140,11 +129,6 @@ impl Registration {
         self.id < self.registry.suspended_at_id.load(Ordering::Relaxed)
     }
 
-    /// Names the connection's socket, for [`Registry::disconnect_drained`].
-    pub(super) fn set_socket(&self, socket: Weak<OwnedFd>) {
-        self.registry.lock().sockets.insert(self.id, socket);
-    }
-
     /// Returns a callback that protects this connection from eviction.
     pub fn mark_identified(&self) -> impl FnOnce() + Send + 'static {
         let registry = self.registry.clone();
@@ -164,7 +148,6 @@ impl Drop for Registration {
     fn drop(&mut self) {
         let mut connections = self.registry.lock();
         connections.wakers.remove(&self.id);
-        connections.sockets.remove(&self.id);
         connections.unidentified.remove(&self.id);
         if connections.wakers.is_empty()
             && let Some(waker) = connections.last.take()

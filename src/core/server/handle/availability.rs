@@ -1,13 +1,9 @@
 //! Leaving service and returning. These methods wait for neither the disk nor the event loop.
 
-use std::time::Duration;
-
 use super::Handle;
 use crate::host::disk_reads;
+use crate::raft::MemberId;
 use crate::server::availability::{Absence, Facts, Peers};
-
-/// A member does not return while a sync has been pending for this long.
-const OVERDUE_SYNC: Duration = Duration::from_secs(1);
 
 impl Handle {
     /// `None` while this member is in service.
@@ -25,14 +21,21 @@ impl Handle {
         !self.has_caught_up() && self.absence().is_some()
     }
 
-    /// Whether this member is out of service, and its requests in flight would wait in vain.
-    pub(crate) fn is_stuck(&self) -> bool {
-        self.shared.availability.is_stuck()
+    /// False for a sole voter, for which no other member can serve.
+    pub(crate) fn may_leave_service(&self) -> bool {
+        !self.shared.raft.local_reads_are_linearizable()
     }
 
-    /// Whether this follower hears from a leader to which it cannot send requests.
+    /// Whether this follower has a leader to which it cannot send requests.
     pub(crate) fn cannot_dial_leader(&self) -> bool {
-        self.leader().is_some_and(|leader| self.shared.health.members.is_one_way(leader))
+        self.shared.availability.has_symptom(Absence::CannotDialLeader)
+    }
+
+    /// Whether another member may leave its clients to this one. Cards that pause together must not make all members leave.
+    pub(super) fn can_stand_in(&self) -> bool {
+        let has_usable_leader = self.leader().is_some() && !self.cannot_dial_leader();
+        let can_read = !self.shared.availability.has_symptom(Absence::ReadStalled);
+        self.absence().is_none() && self.has_caught_up() && has_usable_leader && can_read
     }
 
     /// Resolves once this member is out of service.
@@ -47,21 +50,20 @@ impl Handle {
     }
 
     /// Decides from the peers' last answers whether to take clients. A learner that has caught up has none to turn away.
-    pub(in crate::server) fn update_availability(&self) {
+    pub(in crate::server) fn update_availability(&self, is_connected: impl Fn(MemberId) -> bool) {
         let shared = &*self.shared;
         let has_caught_up = shared.lifecycle.has_caught_up();
         let others = if shared.raft.is_learner() && has_caught_up { Vec::new() } else { shared.other_voters() };
-        let peers = Peers::of(&others);
-        let is_follower = self.leader().is_some_and(|leader| leader != self.member_id());
+        let followed = self.leader().filter(|leader| *leader != self.member_id());
+        let is_joining = !has_caught_up && others.is_empty() && followed.is_some();
+        // A joining member knows no other voter yet, and so has no reports. Its leader serves.
+        let peers = if is_joining { Peers { applied: Some(0), have_spare_quorum: false } } else { Peers::of(&others) };
         let facts = Facts {
             applied: shared.raft.applied().0,
             read_pending: disk_reads::hung_for(),
-            is_catching_up: !has_caught_up && (is_follower || self.leader().is_none() && peers.applied.is_some()),
-            is_exhausted: shared.admission.was_short(),
-            is_backlogged: shared.admission.is_backlogged(),
-            cannot_dial_leader: self.cannot_dial_leader(),
-            is_sync_overdue: self.sync_pending_for() >= OVERDUE_SYNC,
-            is_joining: others.is_empty(),
+            is_catching_up: !has_caught_up && (followed.is_some() || self.leader().is_none() && peers.applied.is_some()),
+            is_exhausted: shared.admission.was_short() || shared.admission.is_backlogged(),
+            cannot_dial_leader: followed.is_some_and(|leader| !is_connected(leader)),
             peers,
         };
         if shared.availability.update(facts) {

@@ -244,8 +244,6 @@ impl Handle {
     /// This member's report to another. It waits for no I/O, because the network thread calls it.
     pub(super) fn health_answer(&self) -> HealthAnswer {
         let (committed, applied) = self.raft_indexes();
-        let cannot_dial_leader = self.cannot_dial_leader();
-        let has_usable_leader = self.leader().is_some() && !cannot_dial_leader;
         HealthAnswer {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             committed: committed.0,
@@ -255,8 +253,8 @@ impl Handle {
             can_send_state: self.shared.repairs.record().unrepaired().is_none(),
             asker_silence_ms: None,
             applies_cleanup: true,
-            is_unavailable: self.absence().is_some() || !has_usable_leader || !self.shared.lifecycle.has_caught_up(),
-            cannot_dial_leader,
+            is_unavailable: !self.can_stand_in(),
+            cannot_dial_leader: self.cannot_dial_leader(),
             has_headroom: self.shared.admission.had_headroom() && !self.shared.admission.is_nearly_backlogged(),
             used_bytes: self.used_bytes(),
             mean_sync_us: self.shared.health.syncs.counts().mean_us(),

@@ -1,8 +1,6 @@
 //! Handles Raft messages, requests and snapshots from other members. The transport calls these
 //! methods on its own threads.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures_channel::oneshot;
 use prost::Message as _;
@@ -16,6 +14,7 @@ use crate::pb::etcdserverpb::{
     PeerQuestion,
 };
 use crate::raft::{Body, MemberId, Message, Term};
+use crate::server::availability::PATIENCE;
 use crate::server::health::{HEALTH_QUESTION, HealthAnswer};
 use crate::server::message::{Acceptance, Input, Proposal};
 use crate::server::peer::{HashOrigin, NoResponse, caller_of, denial, encode_response, error_code, voters_of};
@@ -30,9 +29,6 @@ use crate::server::waiting::{WaitReport, WaitState};
 /// The largest peer response in bytes. Every member accepts this much regardless of its
 /// `--max-request-bytes`. Only the key list of a lease can exceed it.
 pub const MAX_PEER_RESPONSE_BYTES: usize = 16 << 20;
-/// A leader refuses probes once a read of its disk has hung for this long. If the read blocks its event loop, the heartbeats
-/// stop too, and the followers elect another.
-const MAX_HUNG_READ: Duration = Duration::from_millis(500);
 
 impl Handle {
     /// Queues a Raft message without blocking. Under overload the message is dropped, which Raft
@@ -136,8 +132,9 @@ impl Handle {
         if !request.proposals.is_empty() {
             response.taken = self.accept_forwarded(request.proposals, Term(request.term)).await;
         } else if request.probe {
-            // No lock and no event loop: a leader that is only busy must still respond.
-            if self.shared.raft.leader() != Some(self.member_id()) || disk_reads::hung_for() >= MAX_HUNG_READ {
+            // No lock and no event loop: a leader that is only busy must still respond. If a hung read blocks the
+            // event loop, the heartbeats stop too, and after this refusal the followers elect another.
+            if self.shared.raft.leader() != Some(self.member_id()) || disk_reads::hung_for() >= PATIENCE {
                 return Err(Error::NotLeader);
             }
             response.leader_term = self.shared.raft.term().0;

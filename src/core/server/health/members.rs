@@ -17,8 +17,6 @@ pub(crate) const HEALTH_QUESTION: &[u8] = &[0xa0, 0x06, 0x01];
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// How long an answer shows that its sender serves. It outlasts one round of questions, but not two.
 const FRESH_FOR: Duration = Duration::from_millis(1800);
-/// A connection works in one direction only if a member has asked for this long, which is three rounds, without answering.
-const ONE_WAY_AFTER: Duration = Duration::from_millis(1800);
 /// How long a waiting member's report stays valid. Between two reports, it may run into two timeouts of the transport.
 const WAIT_REPORT_TTL: Duration = Duration::from_secs(15);
 
@@ -50,7 +48,7 @@ pub(crate) struct HealthAnswer {
     pub defrag: i32,
     #[prost(message, optional, tag = "109")]
     pub protection: Option<Protection>,
-    /// The responder has left service, has not caught up since its start, or has no leader to which it can send requests.
+    /// The responder cannot take another member's clients.
     #[prost(bool, tag = "110")]
     pub is_unavailable: bool,
     /// It has disk space and memory to spare.
@@ -149,8 +147,6 @@ struct Tracked {
     is_asked: bool,
     /// Whether the last question had a response.
     is_answering: bool,
-    /// When it first and last sent its own question, in the series that it has sent since its last answer.
-    questions: Option<(Duration, Duration)>,
     /// When `contact.waiting` was reported.
     reported_at: Duration,
     /// The commit index in its last answer.
@@ -191,7 +187,6 @@ impl MemberTracker {
             tracked.target = (committed, now);
         }
         tracked.heard_at = now;
-        tracked.questions = None;
         tracked.committed = answer.committed;
         tracked.contact = Contact {
             silence: Duration::ZERO,
@@ -219,16 +214,7 @@ impl MemberTracker {
     /// Records a question from `member`. Returns the time since that member last answered one itself.
     pub fn on_question(&self, member: MemberId, now: Duration) -> Option<Duration> {
         *self.asked_at() = Some(now);
-        if let Some(tracked) = self.lock().get_mut(&member) {
-            let series = tracked.questions.filter(|(_, last)| now < *last + FRESH_FOR);
-            tracked.questions = Some((series.map_or(now, |(first, _)| first), now));
-        }
         Some(self.contact(member, now)).filter(|contact| contact.has_answered).map(|contact| contact.silence)
-    }
-
-    /// Whether `member` reaches this one, which does not reach it. A dead member is not, because it asks nothing either.
-    pub fn is_one_way(&self, member: MemberId) -> bool {
-        self.lock().get(&member).and_then(|tracked| tracked.questions).is_some_and(|(first, last)| last >= first + ONE_WAY_AFTER)
     }
 
     pub fn was_asked(&self) -> bool {
@@ -307,20 +293,6 @@ mod tests {
               \x90\x07\x06\x98\x07\x01"
         );
         assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));
-    }
-
-    #[test]
-    fn member_is_one_way_only_while_it_keeps_asking_without_answering() {
-        const MEMBER: MemberId = MemberId(2);
-        let tracker = MemberTracker::default();
-        tracker.set_members(&[MEMBER], Duration::ZERO);
-        let ask = |second| {
-            tracker.on_question(MEMBER, Duration::from_secs(second));
-            tracker.is_one_way(MEMBER)
-        };
-        assert_eq!([1, 2, 60, 61, 62].map(ask), [false, false, false, false, true]);
-        tracker.on_answer(MEMBER, Some(HealthAnswer::default()), 0, Duration::from_secs(62));
-        assert!(!ask(63));
     }
 
     #[test]

@@ -182,7 +182,7 @@ impl Server {
         };
         match waited {
             // The member may have left service during its catch-up.
-            Ok(()) => handle.update_availability(),
+            Ok(()) => handle.update_availability(|_| true),
             Err(RecvTimeoutError::Timeout) if handle.is_catching_up() => {}
             // Requests that need no leader are served anyway.
             Err(RecvTimeoutError::Timeout) => {
