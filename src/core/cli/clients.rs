@@ -64,7 +64,8 @@ impl ClientListeners {
         let grpc = ListenerServices { services: Some(api), ..shared };
         if let Some((relay, tls)) = self.relay.as_ref().zip(self.sockets.tls.clone()) {
             relay.set_services(grpc.clone());
-            member.accept_relayed(tls);
+            let connections = self.connections.clone();
+            member.accept_relayed(tls, move |client| connections.dismiss(client));
         }
         let is_serving = member.absence().is_none();
         self.connections.set_suspended(!is_serving);

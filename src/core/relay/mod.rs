@@ -7,13 +7,16 @@
 //!
 //! - Only TLS is relayed, byte for byte, and only to a listener with the same access policy.
 //! - No connection is relayed twice.
+//! - A connection is cut only if its target is lost, or this process exits.
 //! - Nothing here waits for the disk, the event loop or the log.
 
 mod hello;
 mod pipe;
+mod search;
 mod target;
 
 use std::net::TcpStream;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -27,10 +30,12 @@ use crate::net::tls::TlsAcceptor;
 use crate::rpc::conn::{ConnectionServer, Incoming, Listener, ListenerServices};
 use crate::server::{RelayPeers, progress};
 use crate::transport::TransportContext;
-use target::{POLL_INTERVAL, Target, Targets};
+use search::{POLL_INTERVAL, Targets};
+use target::Target;
 
-/// How long a connection may take to send its ClientHello. A slower one is left to this member.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+/// After an absence, relayed connections stay until the member has served for this long. A card that pauses again and again
+/// thus moves its clients only once.
+const PROBATION: Duration = Duration::from_secs(30);
 /// A connection that nothing has served for this long is closed. gRPC's clients have given it up by then.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 /// A relayed connection would be cut at the exit, so a shutdown relays only once it has taken this long.
@@ -75,6 +80,8 @@ pub(crate) struct Relay {
     services: OnceLock<ListenerServices>,
     peers: Box<dyn Fn() -> RelayPeers + Send + Sync>,
     targets: Arc<Targets>,
+    /// The connections that are being relayed.
+    relayed: AtomicUsize,
     phase: Mutex<Phase>,
     phase_changed: Event,
 }
@@ -96,6 +103,7 @@ impl Relay {
             connections,
             services: OnceLock::new(),
             peers: Box::new(peers),
+            relayed: AtomicUsize::new(0),
             phase: Mutex::new(Phase::Starting),
             phase_changed: Event::new(),
         });
@@ -144,21 +152,28 @@ impl Relay {
         if self.tls.policy().is_some() { (self.peers)() } else { RelayPeers::default() }
     }
 
-    /// Watches the other members whenever this one does not serve.
+    /// Watches the other members whenever this one does not serve, and until its clients are back.
     async fn search(self: Arc<Self>) {
         let _stop = StopSearch(&self.targets);
+        let mut has_served = false;
+        let mut recall_at = Instant::now();
         loop {
             let phase = self.phase();
-            if phase == Phase::Serving {
-                self.targets.watch(RelayPeers::default());
+            let is_serving = phase == Phase::Serving;
+            has_served |= is_serving;
+            if is_serving && self.relayed.load(Ordering::Relaxed) == 0 {
+                self.targets.watch(RelayPeers::default(), false);
                 self.until(|phase| phase != Phase::Serving).await;
                 if self.phase() == Phase::Stopping {
                     Timer::after(STOP_DELAY).await;
                 }
-            } else {
-                self.targets.watch(self.candidates());
-                self.pause(phase).await;
+                continue;
             }
+            if has_served && !is_serving {
+                recall_at = Instant::now() + PROBATION;
+            }
+            self.targets.watch(self.candidates(), is_serving && Instant::now() >= recall_at);
+            self.pause(phase).await;
         }
     }
 
@@ -207,7 +222,7 @@ impl Relay {
     async fn dispatch(self: Arc<Self>, incoming: Incoming) {
         let Some(socket) = incoming.tcp() else { return };
         let accepted = Instant::now();
-        let is_relayable = with_timeout(&*self.context.timers, HELLO_TIMEOUT, hello::may_be_relayed(socket)).await == Some(true);
+        let is_relayable = with_timeout(&*self.context.timers, MAX_WAIT, hello::may_be_relayed(socket)).await == Some(true);
         while accepted.elapsed() < MAX_WAIT {
             let phase = self.phase();
             let expects_target = is_relayable && (phase == Phase::Stopping || self.targets.is_expected());
@@ -230,19 +245,16 @@ impl Relay {
     }
 
     /// Relays a connection until it ends. Returns false if it is still untouched.
-    async fn relay(&self, client: &TcpStream, target: &Target) -> bool {
+    async fn relay(&self, client: &TcpStream, target: &Arc<Target>) -> bool {
         let Some(_permit) = self.connections.try_permit() else { return false };
-        let released = async {
-            target.released().await;
-            None
-        };
-        let Some(dialed) = future::or(released, dial(target)).await else {
-            target.release(Duration::ZERO);
-            return false;
-        };
-        // Either side learns of an error by the end of its connection.
-        _ = pipe::copy(client, &dialed, target.released()).await;
-        true
+        self.relayed.fetch_add(1, Ordering::Relaxed);
+        let dialed = dial(target).await;
+        match &dialed {
+            Some(dialed) => target.serve(client, dialed).await,
+            None => self.targets.withdraw(target),
+        }
+        self.relayed.fetch_sub(1, Ordering::Relaxed);
+        dialed.is_some()
     }
 }
 
@@ -251,7 +263,7 @@ struct StopSearch<'a>(&'a Arc<Targets>);
 
 impl Drop for StopSearch<'_> {
     fn drop(&mut self) {
-        self.0.watch(RelayPeers::default());
+        self.0.watch(RelayPeers::default(), false);
     }
 }
 

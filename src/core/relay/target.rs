@@ -1,249 +1,77 @@
-//! Finds the members that can take this one's clients, and watches them.
+//! A member that takes relayed connections, and the two ways in which those end.
+//!
+//! The bytes are encrypted, so the relay can neither see a request nor send a GOAWAY. It therefore asks the target to drain a
+//! connection, and cuts one only if the target is lost.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::collections::VecDeque;
+use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 use async_io::Timer;
-use bytes::Bytes;
-use prost::Message;
+use futures_lite::future;
 use smol::lock::OnceCell;
 
-use super::hello::is_relayed_address;
-use crate::config::Url;
-use crate::net::reach::split_host_port;
-use crate::net::resolver::Resolver;
-use crate::net::timers::with_timeout;
-use crate::net::tls::{AccessPolicy, TlsAcceptor};
-use crate::server::{RELAY_QUESTION, RelayOffer, RelayPeers};
-use crate::transport::{DiscoveryConnection, TransportContext};
+use super::pipe;
+use crate::server::PATIENCE;
 
-/// The time between two questions to a member.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A member is silent if a question has no answer after this long.
-const SILENCE: Duration = Duration::from_secs(1);
-/// The delay after a failure to reach a member's peer or client port.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// A target is kept through this many answers without a leader, which outlast an election.
-const MAX_LEADERLESS_ANSWERS: u32 = 20;
-/// How long a member that has not answered may still turn out to be a target.
-const SEARCH_TIME: Duration = Duration::from_secs(5);
-const LOOKUP_WAIT: Duration = Duration::from_secs(1);
-/// How long the relayed requests may take to finish after their target has left service.
-const LEFT_GRACE: Duration = Duration::from_millis(500);
-/// The same after this member has returned.
-const RETURN_GRACE: Duration = Duration::from_secs(6);
+/// Most connections to drain with one question. Dozens of handshakes at once would pause an API server.
+const DRAINS_PER_QUESTION: usize = 2;
+/// Silence is counted in this many parts of [`PATIENCE`], so that a pause of this process is not the target's.
+const SILENT_INTERVALS: u32 = 8;
 
-/// A member that takes relayed connections, until it is released.
 pub(super) struct Target {
     pub name: String,
     pub addresses: Vec<SocketAddr>,
-    grace: OnceCell<Duration>,
+    /// The source address of each relayed connection.
+    connections: Mutex<VecDeque<SocketAddr>>,
+    /// Counts its answers, and its responses on any relayed connection.
+    signs_of_life: AtomicUsize,
+    cut: OnceCell<()>,
 }
 
 impl Target {
-    /// Ends the connections to this target within `grace`. Only the first call counts.
-    pub fn release(&self, grace: Duration) {
-        _ = self.grace.set_blocking(grace);
+    pub fn new(name: String, addresses: Vec<SocketAddr>) -> Target {
+        Target { name, addresses, connections: Mutex::default(), signs_of_life: AtomicUsize::new(0), cut: OnceCell::new() }
     }
 
-    /// Resolves to the grace period once the target is released.
-    pub async fn released(&self) -> Duration {
-        *self.grace.wait().await
+    /// Relays `client` over `dialed`, until either closes or this target is lost.
+    pub async fn serve(&self, client: &TcpStream, dialed: &TcpStream) {
+        let Ok(source) = dialed.local_addr() else { return };
+        self.connections().push_back(source);
+        // Either side learns of an error by the end of its connection.
+        let copied = async { _ = pipe::copy(client, dialed, || self.mark_alive()).await };
+        future::or(async { *self.cut.wait().await }, future::or(copied, self.silent())).await;
+        self.connections().retain(|other| *other != source);
     }
 
-    fn is_released(&self) -> bool {
-        self.grace.is_initialized()
-    }
-}
-
-/// Releases a target when it is no longer watched.
-struct Watched(Arc<Target>);
-
-impl Drop for Watched {
-    fn drop(&mut self) {
-        self.0.release(RETURN_GRACE);
-    }
-}
-
-/// The meaning of one answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    /// The member has another cluster, other demands of its clients, or an earlier release.
-    Incompatible,
-    OutOfService,
-    Leaderless,
-    Serving,
-}
-
-fn judge(offer: &RelayOffer, cluster_id: u64, policy: Option<AccessPolicy>) -> Verdict {
-    let is_compatible = offer.cluster_id == cluster_id && policy.is_some_and(|policy| offer.policy == policy);
-    match (is_compatible, offer.is_serving, offer.has_leader) {
-        (false, ..) => Verdict::Incompatible,
-        (true, false, _) => Verdict::OutOfService,
-        (true, true, false) => Verdict::Leaderless,
-        (true, true, true) => Verdict::Serving,
-    }
-}
-
-/// The search for a target.
-pub(super) struct Targets {
-    context: TransportContext,
-    tls: Arc<TlsAcceptor>,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    /// The task that polls each peer URL. Dropping a task cancels it.
-    polls: BTreeMap<String, smol::Task<()>>,
-    /// The oldest comes first, so that the choice changes only if it has to.
-    found: Vec<Arc<Target>>,
-    peers: RelayPeers,
-    /// For each peer URL that has answered, whether its member is a target whenever it serves.
-    is_suitable: BTreeMap<String, bool>,
-    /// When the polls began.
-    since: Option<Instant>,
-}
-
-impl Targets {
-    pub fn new(context: TransportContext, tls: Arc<TlsAcceptor>) -> Arc<Targets> {
-        Arc::new(Targets { context, tls, state: Mutex::default() })
+    pub fn mark_alive(&self) {
+        self.signs_of_life.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Polls exactly `peers` from now on.
-    pub fn watch(self: &Arc<Self>, peers: RelayPeers) {
-        let mut state = self.lock();
-        state.polls.retain(|url, _| peers.peer_urls.contains(url));
-        state.is_suitable.retain(|url, _| peers.peer_urls.contains(url));
-        if state.polls.is_empty() {
-            state.since = Some(Instant::now());
-        }
-        for url in &peers.peer_urls {
-            state.polls.entry(url.clone()).or_insert_with(|| self.context.executor.spawn(self.clone().poll(url.clone())));
-        }
-        state.peers = peers;
+    /// Ends all connections at once.
+    pub fn cut(&self) {
+        _ = self.cut.set_blocking(());
     }
 
-    /// The target for a new connection.
-    pub fn current(&self) -> Option<Arc<Target>> {
-        let found = &mut self.lock().found;
-        found.retain(|target| !target.is_released());
-        found.first().cloned()
+    /// The connections to name in the next question. Each gets another turn, because its handshake may not have ended yet.
+    pub fn next_to_drain(&self) -> Vec<String> {
+        let mut connections = self.connections();
+        let next: Vec<String> = connections.iter().take(DRAINS_PER_QUESTION).map(SocketAddr::to_string).collect();
+        connections.rotate_left(next.len());
+        next
     }
 
-    /// Whether a target is worth waiting for.
-    pub fn is_expected(&self) -> bool {
-        let state = self.lock();
-        let awaits_answer =
-            state.is_suitable.len() < state.polls.len() && state.since.is_some_and(|since| since.elapsed() < SEARCH_TIME);
-        awaits_answer || state.is_suitable.values().any(|is_suitable| *is_suitable)
-    }
-
-    async fn poll(self: Arc<Self>, url: String) {
-        loop {
-            // The transport logs why a peer cannot be reached.
-            if let Ok(connection) = DiscoveryConnection::open(&self.context, &url).await {
-                self.poll_connection(&url, connection).await;
-            }
-            Timer::after(RETRY_DELAY).await;
+    async fn silent(&self) {
+        let mut intervals = 0;
+        while intervals < SILENT_INTERVALS {
+            let earlier = self.signs_of_life.load(Ordering::Relaxed);
+            Timer::after(PATIENCE / SILENT_INTERVALS).await;
+            intervals = if self.signs_of_life.load(Ordering::Relaxed) == earlier { intervals + 1 } else { 0 };
         }
     }
 
-    /// Returns once the member is silent, or its client port has failed.
-    async fn poll_connection(&self, url: &str, mut connection: DiscoveryConnection) {
-        let mut watched: Option<Watched> = None;
-        let mut leaderless_answers = 0;
-        while let Some(offer) = self.ask(&mut connection).await {
-            let cluster_id = self.lock().peers.cluster_id;
-            let verdict = judge(&offer, cluster_id, self.tls.policy());
-            leaderless_answers = if verdict == Verdict::Leaderless { leaderless_answers + 1 } else { 0 };
-            match (&watched, verdict) {
-                (Some(Watched(target)), _) if target.is_released() => return,
-                (Some(_), Verdict::Incompatible) => break,
-                (Some(_), Verdict::Serving) => {}
-                (Some(_), Verdict::Leaderless) if leaderless_answers <= MAX_LEADERLESS_ANSWERS => {}
-                (Some(Watched(target)), Verdict::OutOfService | Verdict::Leaderless) => {
-                    target.release(LEFT_GRACE);
-                    watched = None;
-                }
-
-                (None, _) => watched = self.consider(url, offer, verdict).await,
-            }
-            Timer::after(POLL_INTERVAL).await;
-        }
-        if let Some(Watched(target)) = &watched {
-            target.release(Duration::ZERO);
-        }
-    }
-
-    async fn ask(&self, connection: &mut DiscoveryConnection) -> Option<RelayOffer> {
-        let response = with_timeout(&*self.context.timers, SILENCE, connection.request(Bytes::from_static(RELAY_QUESTION))).await;
-        RelayOffer::decode(response?.ok()?).ok()
-    }
-
-    /// Makes a compatible member a target, if it serves at a suitable address. It must count this member among its own,
-    /// though not from then on: a repair removes the member, and adds it under a new id.
-    async fn consider(&self, url: &str, offer: RelayOffer, verdict: Verdict) -> Option<Watched> {
-        let addresses = addresses(&offer.client_urls).await;
-        let mut state = self.lock();
-        let has_same_history = offer.member_ids.contains(&state.peers.member_id);
-        let is_suitable = verdict != Verdict::Incompatible && has_same_history && !addresses.is_empty();
-        state.is_suitable.insert(url.to_owned(), is_suitable);
-        if !is_suitable || verdict != Verdict::Serving {
-            return None;
-        }
-        let target = Arc::new(Target { name: offer.name, addresses, grace: OnceCell::new() });
-        state.found.push(target.clone());
-        Some(Watched(target))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("a panic aborts the process")
-    }
-}
-
-/// The addresses of the `https` URLs among `urls`, without those at which the connection could be relayed again.
-async fn addresses(urls: &[String]) -> Vec<SocketAddr> {
-    let urls = urls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| url.scheme.tls() && !url.scheme.unix());
-    let hosts: Vec<_> = urls.filter_map(|url| split_host_port(&url.host).ok()).collect();
-    let mut found = Vec::new();
-    for (host, port) in hosts {
-        // The name server may run in this cluster. An outdated address is harmless, because the client verifies the certificate.
-        let answer = Resolver::global().addresses(&host, LOOKUP_WAIT).await;
-        found.extend(answer.last_known.iter().filter_map(|host| host.with_port(port)));
-    }
-    // A connection to the unspecified address arrives on loopback.
-    found.retain(|address| !is_relayed_address(address.ip()) && !address.ip().to_canonical().is_unspecified());
-    found
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn target_has_the_same_cluster_and_policy() {
-        let good = RelayOffer { cluster_id: 7, policy: vec![1; 32], is_serving: true, has_leader: true, ..RelayOffer::default() };
-        for (offer, expected) in [
-            (good.clone(), Verdict::Serving),
-            (RelayOffer { has_leader: false, ..good.clone() }, Verdict::Leaderless),
-            (RelayOffer { is_serving: false, ..good.clone() }, Verdict::OutOfService),
-            (RelayOffer { cluster_id: 8, ..good.clone() }, Verdict::Incompatible),
-            (RelayOffer { policy: vec![2; 32], ..good.clone() }, Verdict::Incompatible),
-            (RelayOffer::default(), Verdict::Incompatible),
-        ] {
-            assert_eq!(judge(&offer, 7, Some([1; 32])), expected, "{offer:?}");
-        }
-        assert_eq!(judge(&RelayOffer { policy: Vec::new(), ..good }, 7, None), Verdict::Incompatible);
-    }
-
-    #[test]
-    fn target_address_is_encrypted_and_never_relayed_again() {
-        let urls = "http://127.0.0.12:1 https://127.0.0.1:2 https://[::1]:3 https://0.0.0.0:4 https://[::ffff:127.0.0.1]:5 \
-                    unixs://socket:6 junk https://127.0.0.12:7";
-        let urls: Vec<String> = urls.split(' ').map(String::from).collect();
-        assert_eq!(smol::block_on(addresses(&urls)), ["127.0.0.12:7".parse().unwrap()]);
+    fn connections(&self) -> MutexGuard<'_, VecDeque<SocketAddr>> {
+        self.connections.lock().expect("a panic aborts the process")
     }
 }

@@ -70,6 +70,7 @@ mod verdict;
 mod waiting;
 mod wal_progress;
 
+pub(crate) use availability::PATIENCE;
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub(crate) use handle::{Health, MemberHealth};
 pub(crate) use health::{BackupPlace, Contact, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore};
@@ -77,7 +78,7 @@ pub use health::{InstalledRoster, K3sReport, UNFINISHED_COMMANDS};
 pub use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key};
 pub(crate) use kubernetes::{has_only_ephemeral_rows, lease_renewal};
 pub use peer::NoResponse;
-pub(crate) use relay_protocol::{RELAY_QUESTION, RelayOffer, RelayPeers};
+pub(crate) use relay_protocol::{RelayOffer, RelayPeers, RelayQuestion};
 #[cfg(test)]
 pub(crate) use repair_log::PowerCut;
 pub(crate) use startup::{BackupError, MAX_32_BIT_QUOTA, StartupBackups, StartupHooks};

@@ -10,6 +10,7 @@ use super::health::{Contact, HealthState};
 use super::inbox::Inbox;
 use super::kubernetes::Cleanup;
 use super::message::{Input, Proposal};
+use super::relay_protocol::RelayListeners;
 use super::repair_log::RepairLog;
 use super::state::ReplicatedState;
 use super::state::command::Command;
@@ -23,7 +24,6 @@ use crate::host::Host;
 use crate::lease::Lessor;
 use crate::memory::Reservation;
 use crate::mvcc::watch::WatchHub;
-use crate::net::tls::TlsAcceptor;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use crate::raft::{Index, LogId, MemberId};
 
@@ -38,8 +38,8 @@ pub(super) struct Shared {
     pub lifecycle: Lifecycle,
     pub admission: Admission,
     pub availability: Availability,
-    /// The TLS of the client listeners, once they accept connections.
-    pub client_tls: OnceLock<Arc<TlsAcceptor>>,
+    /// Set once the client listeners accept connections.
+    pub relay_listeners: OnceLock<RelayListeners>,
     pub request_ids: RequestIds,
     pub credentials: Credentials,
     pub repairs: RepairLog,

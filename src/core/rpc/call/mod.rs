@@ -21,6 +21,9 @@ use crate::grpc::frame::Encoding;
 use crate::memory::{Budget, Reservation};
 use crate::net::timers::{DeadlineQueue, Timers};
 
+/// Set once the client of a connection should continue on a new one.
+pub type Dismissal = smol::lock::OnceCell<()>;
+
 /// The resources that all calls of one connection share.
 pub struct CallResources {
     pub services: Arc<dyn Services>,

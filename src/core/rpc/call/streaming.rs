@@ -4,22 +4,22 @@ use std::sync::Arc;
 
 use futures_lite::future;
 
-use super::{CallReport, CallResources, OpenCall};
+use super::{CallReport, CallResources, Dismissal, OpenCall};
 use crate::grpc::frame::Reader;
 use crate::grpc::{Code, Status};
 use crate::rpc::stream::{CallError, ClientGone, Incoming, RequestStream, ResponseQueue};
 
-/// Runs a streaming call to its end, usually in a task of its own.
-pub async fn stream(shared: Arc<CallResources>, mut open_call: OpenCall) {
+/// Runs a streaming call to its end or its `dismissal`, usually in a task of its own.
+pub async fn stream(shared: Arc<CallResources>, mut open_call: OpenCall, dismissal: Option<Arc<Dismissal>>) {
     let reservation = open_call.reservation.take();
-    if run_stream(&shared, open_call).await.is_ok() {
+    if run_stream(&shared, open_call, dismissal).await.is_ok() {
         shared.finished.push(reservation);
     }
 }
 
 /// Returns [`ClientGone`] if no trailers were sent. The connection task is not woken in that case,
 /// so it would never release a reservation in [`super::FinishedCalls`].
-async fn run_stream(shared: &CallResources, open_call: OpenCall) -> Result<(), ClientGone> {
+async fn run_stream(shared: &CallResources, open_call: OpenCall, dismissal: Option<Arc<Dismissal>>) -> Result<(), ClientGone> {
     let OpenCall { method, call, encoding, body, mut sender, .. } = open_call;
     let mut report = CallReport::new(shared, method);
     report.start();
@@ -30,6 +30,14 @@ async fn run_stream(shared: &CallResources, open_call: OpenCall) -> Result<(), C
     let _abandon = AbandonOnDrop(&queue);
     let responses = queue.sender(shared.observer.clone(), method);
     let handler = shared.services.clone().stream(method, call, requests, responses);
+    let dismissed = async move {
+        match dismissal {
+            Some(dismissal) => _ = dismissal.wait().await,
+            None => std::future::pending().await,
+        }
+        Err(Status::new(Code::Unavailable, "the connection is draining"))
+    };
+    let handler = future::or(handler, dismissed);
     let outcome = {
         let work = async { Ok::<(), CallError>(queue.serve(handler, &mut sender).await??) };
         let deadline = async {

@@ -31,9 +31,9 @@ use crate::net::BoxFuture;
 use crate::net::poller::wakeups::{Target, WakeBatch};
 use crate::net::stream::{Socket, Stream};
 use crate::net::timers::{ArmedTimer, DeadlineQueue, with_timeout};
-use crate::rpc::call::{self, CallResources, FinishedCalls, OpenCall};
+use crate::rpc::call::{self, CallResources, Dismissal, FinishedCalls, OpenCall};
 use crate::rpc::intake::{CONNECTION_WINDOW, STREAM_WINDOW, reject};
-use crate::rpc::service::{Call, Endpoints, ExchangeResources, Route};
+use crate::rpc::service::{Call, Endpoints, ExchangeResources, PeerAddr, Route};
 use crate::rpc::stream::{RequestBody, ResponseWriter, Sender, Streams};
 
 /// How long the client's connection preface may take.
@@ -78,7 +78,7 @@ fn settings(conn: &ConnectionContext) -> Settings {
 /// Work that runs inside the connection's task.
 enum Job {
     Unary(Arc<CallResources>, OpenCall),
-    Stream(Arc<CallResources>, OpenCall),
+    Stream(Arc<CallResources>, OpenCall, Arc<Dismissal>),
     Http(Arc<dyn Endpoints>, HttpRequest, Arc<ExchangeResources>, Reservation, Arc<FinishedCalls>),
 }
 
@@ -86,7 +86,7 @@ enum Job {
 fn run_job(conn: &Arc<ConnectionContext>, job: Job) -> Either<impl Future<Output = ()> + use<>, BoxFuture<()>> {
     match job {
         Job::Unary(shared, open_call) => Either::Left(call::unary(shared, open_call)),
-        Job::Stream(shared, open_call) => Either::Right(Box::pin(call::stream(shared, open_call))),
+        Job::Stream(shared, open_call, dismissal) => Either::Right(Box::pin(call::stream(shared, open_call, Some(dismissal)))),
         Job::Http(endpoints, request, resources, reservation, finished) => {
             let conn = conn.clone();
             Either::Right(Box::pin(async move {
@@ -118,6 +118,7 @@ struct Connection<A, F> {
     keepalive: Keepalive,
     pings: PingPolicy,
     calls: u64,
+    dismissal: Arc<Dismissal>,
     draining: bool,
     /// The connection has been open while the server was not suspended, so a load balancer may have chosen it.
     was_offered: bool,
@@ -159,6 +160,10 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
         let keepalive = Keepalive::new(conn.timers.clone(), interval, timeout);
         let jobs = FuturesUnordered::new();
         let pings = PingPolicy::new(conn.settings.keepalive_min_time);
+        let dismissal = Arc::<Dismissal>::default();
+        if let PeerAddr::Tcp(address) = conn.peer.addr {
+            registration.set_client(address, dismissal.clone());
+        }
         Connection {
             streams,
             socket,
@@ -176,6 +181,7 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
             keepalive,
             pings,
             calls: 0,
+            dismissal,
             draining: false,
             was_offered: false,
             has_had_request: false,
@@ -202,6 +208,7 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
         self.streams.start_turn(now, cx);
         self.socket.begin_turn();
         match self.registration.poll_phase(cx) {
+            Phase::Open if self.dismissal.is_initialized() => self.drain(),
             Phase::Open if !self.registration.is_suspended() => self.was_offered = true,
             Phase::Open if !self.was_offered && !self.registration.predates_suspension() => {}
             Phase::Open | Phase::Drain => self.drain(),
@@ -397,9 +404,10 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
         let open_call = |method| OpenCall { id, method, call, encoding, body, sender, reservation };
         let job = match route {
             Route::Unary(method) => Job::Unary(shared, open_call(method)),
-            Route::LightStream(method) => Job::Stream(shared, open_call(method)),
+            Route::LightStream(method) => Job::Stream(shared, open_call(method), self.dismissal.clone()),
             Route::ServerStream(method) | Route::BidiStream(method) => {
-                return self.conn.executor.spawn(call::stream(shared, open_call(method))).detach();
+                let dismissal = matches!(route, Route::BidiStream(_)).then(|| self.dismissal.clone());
+                return self.conn.executor.spawn(call::stream(shared, open_call(method), dismissal)).detach();
             }
             Route::UnknownMethod | Route::UnknownService => unreachable!("rejected by `open`"),
         };

@@ -1,6 +1,7 @@
 //! The connection server: detects each connection's protocol, serves it, and shuts it down.
 
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,6 +95,11 @@ impl ConnectionServer {
     /// wait for the server's SETTINGS, and so use other endpoints. Browsers, scrapers and this crate's client do not wait.
     pub(crate) fn set_suspended(&self, is_suspended: bool) {
         self.registry.set_suspended(is_suspended);
+    }
+
+    /// Drains the HTTP/2 connection from `client`, and ends its bidirectional streams, which have no end of their own.
+    pub(crate) fn dismiss(&self, client: SocketAddr) {
+        self.registry.dismiss(client);
     }
 
     pub(super) fn register(&self) -> Registration {

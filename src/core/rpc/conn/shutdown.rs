@@ -1,9 +1,12 @@
 //! Tracks open connections, for graceful shutdown and for eviction at the connection limit.
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
+
+use crate::rpc::call::Dismissal;
 
 /// The shutdown phase of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +33,8 @@ pub struct Registry {
 #[derive(Default)]
 struct Connections {
     wakers: HashMap<u64, Option<Waker>>,
+    /// The remote address of each HTTP/2 connection over TCP.
+    clients: HashMap<u64, (SocketAddr, Arc<Dismissal>)>,
     /// The connections that may be evicted, oldest first, each with its eviction flag.
     unidentified: BTreeMap<u64, Arc<AtomicBool>>,
     /// The task that waits for the last connection to close.
@@ -74,6 +79,18 @@ impl Registry {
         }
         self.is_suspended.store(is_suspended, Ordering::Release);
         self.lock().wakers.values().flatten().for_each(Waker::wake_by_ref);
+    }
+
+    /// Sets the [`Dismissal`] of the connection from `client`, and wakes it.
+    pub(super) fn dismiss(&self, client: SocketAddr) {
+        let connections = self.lock();
+        let is_client = |address: &SocketAddr| address.ip() == client.ip().to_canonical() && address.port() == client.port();
+        for (id, (_, dismissal)) in connections.clients.iter().filter(|(_, (address, _))| is_client(address)) {
+            _ = dismissal.set_blocking(());
+            if let Some(Some(waker)) = connections.wakers.get(id) {
+                waker.wake_by_ref();
+            }
+        }
     }
 
     /// Ready when no connection is open.
@@ -129,6 +146,11 @@ impl Registration {
         self.id < self.registry.suspended_at_id.load(Ordering::Relaxed)
     }
 
+    /// Names the connection for [`Registry::dismiss`].
+    pub(super) fn set_client(&self, address: SocketAddr, dismissal: Arc<Dismissal>) {
+        self.registry.lock().clients.insert(self.id, (address, dismissal));
+    }
+
     /// Returns a callback that protects this connection from eviction.
     pub fn mark_identified(&self) -> impl FnOnce() + Send + 'static {
         let registry = self.registry.clone();
@@ -148,6 +170,7 @@ impl Drop for Registration {
     fn drop(&mut self) {
         let mut connections = self.registry.lock();
         connections.wakers.remove(&self.id);
+        connections.clients.remove(&self.id);
         connections.unidentified.remove(&self.id);
         if connections.wakers.is_empty()
             && let Some(waker) = connections.last.take()

@@ -18,7 +18,7 @@ use crate::server::availability::PATIENCE;
 use crate::server::health::{HEALTH_QUESTION, HealthAnswer};
 use crate::server::message::{Acceptance, Input, Proposal};
 use crate::server::peer::{HashOrigin, NoResponse, caller_of, denial, encode_response, error_code, voters_of};
-use crate::server::relay_protocol::RELAY_QUESTION;
+use crate::server::relay_protocol::RelayQuestion;
 use crate::server::repair_protocol::{RepairRequest, RepairResponse};
 use crate::server::state::command::Command;
 use crate::server::state::membership::Change;
@@ -40,7 +40,8 @@ impl Handle {
     /// Handles an encoded peer request and returns the encoded response, also for malformed input.
     /// `from` is 0 for a member that has no id yet.
     pub async fn handle_peer_request(&self, from: MemberId, request: Bytes) -> Bytes {
-        if request == RELAY_QUESTION {
+        if let Some(question) = RelayQuestion::from_request(&request) {
+            self.drain_relayed(&question);
             return self.relay_offer().encode_to_vec().into();
         }
         if request == HEALTH_QUESTION && from.0 != 0 {

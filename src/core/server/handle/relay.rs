@@ -1,15 +1,23 @@
 //! The member's part in relaying: its offer to the others, and its list of them. These methods wait for nothing.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::Handle;
 use crate::net::tls::TlsAcceptor;
-use crate::server::relay_protocol::{RelayOffer, RelayPeers};
+use crate::server::relay_protocol::{RelayListeners, RelayOffer, RelayPeers, RelayQuestion};
 
 impl Handle {
-    /// Lets other members relay their clients to the listeners that use `tls`.
-    pub(crate) fn accept_relayed(&self, tls: Arc<TlsAcceptor>) {
-        self.shared.client_tls.get_or_init(|| tls);
+    /// Lets other members relay their clients to the listeners that use `tls`, and take them back with `drain`.
+    pub(crate) fn accept_relayed(&self, tls: Arc<TlsAcceptor>, drain: impl Fn(SocketAddr) + Send + Sync + 'static) {
+        self.shared.relay_listeners.get_or_init(|| RelayListeners { tls, drain: Box::new(drain) });
+    }
+
+    pub(super) fn drain_relayed(&self, question: &RelayQuestion) {
+        let Some(listeners) = self.shared.relay_listeners.get() else { return };
+        for address in question.drain.iter().filter_map(|address| address.parse().ok()) {
+            (listeners.drain)(address);
+        }
     }
 
     /// The members that may take this one's clients. `None` while it has yet to learn the membership.
@@ -33,9 +41,10 @@ impl Handle {
             cluster_id: self.shared.storage.identity().cluster_id,
             is_serving: is_running && !own.learner && self.absence().is_none(),
             has_leader: self.leader().is_some() && !self.cannot_dial_leader(),
-            policy: self.shared.client_tls.get().and_then(|tls| tls.policy()).map(Vec::from).unwrap_or_default(),
+            policy: self.shared.relay_listeners.get().and_then(|own| own.tls.policy()).map(Vec::from).unwrap_or_default(),
             name: own.name,
             member_ids,
+            can_drain: true,
             client_urls: own.client_urls,
         }
     }

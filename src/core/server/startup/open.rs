@@ -155,7 +155,7 @@ pub(crate) fn open(
         repairs,
         wal_progress: Default::default(),
         availability: Default::default(),
-        client_tls: Default::default(),
+        relay_listeners: Default::default(),
         request_ids: RequestIds::new(host.random.next_u64()),
     });
     let mut core = Core::new(
