@@ -160,6 +160,7 @@ impl Handle {
                 is_disk_stalled: own.is_disk_stalled,
                 is_disk_full: figures.is_disk_full,
                 protection: own.protection,
+                uncommitted: own.uncommitted,
                 ..contact
             };
         }
@@ -244,7 +245,13 @@ impl Handle {
     /// This member's report to another. It waits for no I/O, because the network thread calls it.
     pub(super) fn health_answer(&self) -> HealthAnswer {
         let (committed, applied) = self.raft_indexes();
+        let is_leader = self.leader() == Some(self.member_id());
         HealthAnswer {
+            uncommitted: if is_leader {
+                self.shared.health.commits.report(committed, self.shared.host.clock.now())
+            } else {
+                None
+            },
             version: env!("CARGO_PKG_VERSION").to_owned(),
             committed: committed.0,
             applied: applied.0,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use super::commits::Uncommitted;
 use super::protection::{BackupPlace, Protection};
 use crate::raft::{MemberId, Term};
 use crate::server::waiting::WaitReport;
@@ -66,6 +67,9 @@ pub(crate) struct HealthAnswer {
     /// It hears from its leader, but cannot connect to it.
     #[prost(bool, tag = "115")]
     pub cannot_dial_leader: bool,
+    /// Present if it leads, and has an entry that is not committed.
+    #[prost(message, optional, tag = "116")]
+    pub uncommitted: Option<Uncommitted>,
 }
 
 /// How far a member is with an automatic defragmentation.
@@ -107,6 +111,8 @@ pub(crate) struct Contact {
     pub mean_sync: Duration,
     /// Any campaign of it in a later term has begun after this process did. `None` if it has not told.
     pub earlier_campaign_term: Option<Term>,
+    /// As of its last answer.
+    pub uncommitted: Option<Uncommitted>,
     /// Present while it waits at startup.
     pub waiting: Option<WaitReport>,
 }
@@ -206,6 +212,7 @@ impl MemberTracker {
             used_bytes: answer.used_bytes,
             mean_sync: Duration::from_micros(answer.mean_sync_us),
             earlier_campaign_term: tracked.contact.earlier_campaign_term.or(answer.campaign_term.map(Term)),
+            uncommitted: answer.uncommitted,
             waiting: None,
             version: is_known.then_some(answer.version),
         };
@@ -285,12 +292,13 @@ mod tests {
             mean_sync_us: 5,
             campaign_term: Some(6),
             cannot_dial_leader: true,
+            uncommitted: Some(Uncommitted { age_ms: 7, awaited: vec![8] }),
         };
         assert_eq!(
             answer.encode_to_vec(),
             b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
               \xea\x06\x0d\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05\
-              \x90\x07\x06\x98\x07\x01"
+              \x90\x07\x06\x98\x07\x01\xa2\x07\x0c\x08\x07\x12\x08\x08\0\0\0\0\0\0\0"
         );
         assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));
     }

@@ -2,6 +2,7 @@
 //!
 //! They are kept where a reader needs neither the event loop nor the disk, because they matter most when those are stuck.
 
+mod commits;
 mod growth;
 mod k3s;
 mod kept_files;
@@ -23,6 +24,7 @@ use super::repair_log::{History, PowerCut};
 use crate::metrics::WriteStats;
 use crate::mvcc::{Stats, Usage};
 
+use commits::CommitTracker;
 pub(super) use growth::{Footprint, Growth};
 pub use k3s::K3sReport;
 pub(super) use kept_files::{KeptFiles, kept_files};
@@ -48,6 +50,7 @@ pub(super) struct HealthState {
     /// The power cut that this start found, and the monotonic time of the start.
     pub power_cut: Option<(PowerCut, Duration)>,
     pub members: MemberTracker,
+    pub commits: CommitTracker,
     pub syncs: RecentSyncs,
     pub growth: Growth,
     pub figures: Sampled<Figures>,
@@ -133,6 +136,7 @@ impl HealthState {
             setup,
             power_cut: power_cut.map(|power_cut| (power_cut, now)),
             members: MemberTracker::default(),
+            commits: CommitTracker::default(),
             syncs: RecentSyncs::default(),
             growth: Growth::default(),
             figures: Sampled::default(),

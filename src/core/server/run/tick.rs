@@ -69,6 +69,7 @@ impl EventLoop {
             self.auto_defrag.tick(now, &self.shared, &mut self.checkpoints, &self.io);
         }
         self.shared.health.growth.sample(now, || self.shared.admission.footprint());
+        self.shared.health.commits.sample(&self.core, now);
         self.stalls.tick(now, &self.core, &self.shared.wal_progress, self.settings.request_timeout);
         self.sync_relaxed_writes();
         if self.heap_trim.poll(now, self.applied.index.0, || host::anonymous_memory().unwrap_or(0)) {

@@ -9,6 +9,8 @@ use crate::server::{Health, MemberHealth, WaitState};
 
 /// A member lags once it has been missing a committed entry for this long.
 const MAX_LAG: Duration = Duration::from_secs(5);
+/// Writes fail once an entry of the leader has been uncommitted for this long.
+const MAX_COMMIT_TIME: Duration = Duration::from_secs(10);
 /// A disk is slow if its syncs take this many times as long as any other member's, and at least [`MIN_SLOW_SYNC`].
 const SLOW_FACTOR: u32 = 5;
 const MIN_SLOW_SYNC: Duration = Duration::from_millis(20);
@@ -35,15 +37,43 @@ pub fn leader(health: &Health) -> Vec<Finding> {
 
 /// A leader keeps its role while the others respond, even if they can store nothing.
 pub fn quorum(health: &Health) -> Vec<Finding> {
+    let message = failing_disks(health).or_else(|| stalled_commit(health));
+    Vec::from_iter(message.map(|message| Finding::new("quorum-failing", Critical, message).run(client_command(health, "status"))))
+}
+
+fn stalled_commit(health: &Health) -> Option<String> {
+    let leader = health.members.iter().find(|member| Some(member.id) == health.leader)?;
+    // An older report may have been overtaken, and `member-down` covers the silence.
+    let entry = if leader.contact.is_reachable() { leader.contact.uncommitted.as_ref()? } else { return None };
+    let age = Duration::from_millis(entry.age_ms) + leader.contact.silence;
+    // The disk of a sole voter has checks of its own.
+    if age < MAX_COMMIT_TIME || health.voters().count() == 1 {
+        return None;
+    }
+    let stall = format!("Writes fail because the leader {} has been unable to commit one for {}", leader.label(), span(age));
+    let awaited: Vec<String> =
+        health.voters().filter(|voter| entry.awaited.contains(&voter.id)).map(MemberHealth::label).collect();
+    if awaited.is_empty() {
+        return Some(format!("{stall}: see the status on that board."));
+    }
+    Some(format!(
+        "{stall}, with no acknowledgement from {}: see the status there, and check the link and its MTU, which may drop only \
+         large packets.",
+        awaited.join(" or ")
+    ))
+}
+
+fn failing_disks(health: &Health) -> Option<String> {
     let failing =
         health.voters().filter(|voter| voter.id != health.own && voter.contact.is_reachable() && !voter.contact.is_working());
     let names: Vec<String> = failing.map(MemberHealth::label).collect();
     if health.leader.is_none() || names.is_empty() || 2 * health.working_voters() > health.voters().count() {
-        return Vec::new();
+        return None;
     }
-    let message =
-        format!("Writes fail because no majority has a working disk with free space: see the status on {}.", names.join(" and "));
-    vec![Finding::new("quorum-failing", Critical, message).run(client_command(health, "status"))]
+    Some(format!(
+        "Writes fail because no majority has a working disk with free space: see the status on {}.",
+        names.join(" and ")
+    ))
 }
 
 pub fn absence(health: &Health) -> Vec<Finding> {

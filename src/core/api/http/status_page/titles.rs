@@ -18,7 +18,7 @@ const TITLES: &[(&str, &str)] = &[
     ("member-waiting", "A member is waiting"),
     ("member-not-started", "A new member has not started"),
     ("member-failing", "A member's disk is failing"),
-    ("quorum-failing", "Too many disks are failing"),
+    ("quorum-failing", "No majority stores the writes"),
     ("out-of-service", "This member is out of service"),
     ("member-slow", "A member's disk is slow"),
     ("member-lagging", "A member is behind"),
