@@ -509,7 +509,7 @@ impl EventLoop {
             return Ok(());
         }
         let leader_age = self.leader.leader_age();
-        if let Err(error) = self.reconfig.check(&change, &self.shared.state, &self.core, &self.contacts, leader_age) {
+        if let Err(error) = self.reconfig.check(&change, &self.shared, &self.core, &self.contacts, leader_age) {
             if error == Error::Unhealthy && leader_age < self.settings.election_timeout {
                 // A new leader has not been contacted by all members yet.
                 self.reconfig.defer(at, change, responder);

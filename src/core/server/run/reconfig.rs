@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::raft::{Core, Index, MemberId};
 use crate::server::io::PeerIo;
 use crate::server::message::Responder;
+use crate::server::shared::Shared;
 use crate::server::state::ReplicatedState;
 use crate::server::state::apply::Applied;
 use crate::server::state::membership::{Change, Membership};
@@ -89,7 +90,7 @@ impl Reconfig {
     pub fn check(
         &self,
         change: &Change,
-        state: &ReplicatedState,
+        shared: &Shared,
         core: &Core,
         contacts: &Contacts,
         leader_age: Duration,
@@ -97,7 +98,7 @@ impl Reconfig {
         if !core.is_leader() {
             return Err(Error::NotLeader);
         }
-        let members = state.members();
+        let members = shared.state.members();
         if let Change::Promote(learner) = change
             && members.get(*learner).is_some_and(|member| member.learner)
             && !has_caught_up(*learner, core, contacts)
@@ -108,6 +109,12 @@ impl Reconfig {
             members.check_quorum_started(change)?;
             let period = HEALTHY_AFTER.min(leader_age.saturating_sub(self.election_timeout));
             if !keeps_healthy_quorum(change, &members, core, contacts, period) {
+                return Err(Error::Unhealthy);
+            }
+            if let Change::Remove(id) = change
+                && is_needed_for_writes(*id, shared, core, contacts)
+            {
+                log::warn!(member:% = id; "refusing to remove a member: too many of the others are full, hung or behind");
                 return Err(Error::Unhealthy);
             }
         }
@@ -137,6 +144,21 @@ fn keeps_healthy_quorum(change: &Change, members: &Membership, core: &Core, cont
         Change::Remove(id) if members.get(*id).is_some_and(|member| !member.learner) => voters - inactive > voters.div_ceil(2),
         Change::Remove(_) | Change::Promote(_) => true,
     }
+}
+
+/// Whether no quorum could store a write after the removal of `member`. Removing one that stores nothing does no harm.
+fn is_needed_for_writes(member: MemberId, shared: &Shared, core: &Core, contacts: &Contacts) -> bool {
+    let can_store = |id: MemberId| {
+        if id == core.id() {
+            return !shared.admission.was_disk_full() && shared.wal_progress.stall().is_none();
+        }
+        let report = shared.health.members.contact(id, shared.host.clock.now());
+        contacts.is_active(id) && !report.is_disk_full && !report.is_disk_stalled && report.lag_time < HEALTHY_AFTER
+    };
+    let remaining = || core.conf().voters.iter().filter(|voter| **voter != member);
+    core.conf().is_voter(member)
+        && can_store(member)
+        && 2 * remaining().filter(|voter| can_store(**voter)).count() <= remaining().count()
 }
 
 /// Whether a learner has 90% of the log, as etcd requires. It must also be active and need no
