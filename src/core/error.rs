@@ -223,6 +223,11 @@ impl Fault {
         self.errno().is_some_and(|code| DISK_ERRORS.contains(&code))
     }
 
+    /// Whether the disk is broken, full, or has corrupted the store too often.
+    pub(crate) fn blames_disk(&self) -> bool {
+        self.is_from_disk() || self.is_no_space() || matches!(self.details.remedy, Some(Remedy::ReplaceDisk(_)))
+    }
+
     /// The cause and, after an error of the store's disk, the safe first step.
     pub(crate) fn diagnosis(&self) -> String {
         let cause = self.cause();

@@ -20,6 +20,8 @@ pub(crate) enum WaitState {
     CorruptWal,
     /// It is empty, and needs a backup that `--restore-if-empty` can use. No peer learns of this state.
     Empty,
+    /// Its disk is read-only, full or failing. No peer learns of this state.
+    UnusableDisk,
     Verdict(Verdict),
 }
 
@@ -30,6 +32,7 @@ impl WaitState {
             WaitState::CorruptCheckpoint => "corrupt-checkpoint",
             WaitState::CorruptWal => "corrupt-wal",
             WaitState::Empty => "empty",
+            WaitState::UnusableDisk => "unusable-disk",
             WaitState::Verdict(verdict) => verdict.name(),
         }
     }
@@ -55,6 +58,7 @@ impl fmt::Display for WaitReport {
             WaitState::CorruptCheckpoint => "its checkpoint is corrupt",
             WaitState::CorruptWal => "its WAL is corrupt",
             WaitState::Empty => "it has no data",
+            WaitState::UnusableDisk => "it cannot use its disk",
             WaitState::Verdict(verdict) => verdict.reason(),
         };
         write!(f, "waits at startup, because {reason}")

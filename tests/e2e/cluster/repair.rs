@@ -127,7 +127,10 @@ fn repair_is_reported_keeps_the_files_and_is_limited() {
         "{status}"
     );
     kill_and_ruin_wal(&mut cluster, 2);
-    assert_is_refused(&mut cluster, 2, "its disk is failing. Install a new disk, and remove this member");
+    let before = store_files(cluster.server(2).data_dir());
+    cluster.spawn(2);
+    cluster.server(2).wait_for_phase("its disk is failing. Install a new disk, and remove this member");
+    assert!(before == store_files(cluster.server(2).data_dir()));
 }
 
 #[test]

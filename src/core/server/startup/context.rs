@@ -118,17 +118,10 @@ impl Startup<'_> {
         }
     }
 
-    /// Names the members that may take this one's clients. A restored or forced member names
-    /// none, because its former peers may have the same cluster id and another history.
-    pub fn publish_relay_peers(&self, Identity { cluster_id, member_id }: Identity) {
-        let is_guarded = self.repairs.record().is_guarded;
-        let starts_anew = self.config.force_new_cluster || self.dirs.has(Marker::Recover) || self.dirs.has(Marker::Restored);
-        if let Some(status) = self.cluster.hooks.status
-            && cluster_id != 0
-            && !is_guarded
-            && !starts_anew
-        {
-            status.set_relay_peers(RelayPeers { cluster_id, member_id, peer_urls: self.peer_urls() });
+    /// Names the members that may take this one's clients.
+    pub fn publish_relay_peers(&self, identity: Identity) {
+        if let Some((status, peers)) = self.cluster.hooks.status.zip(relay_peers(self.config, self.repairs, identity)) {
+            status.set_relay_peers(peers);
         }
     }
 
@@ -140,15 +133,36 @@ impl Startup<'_> {
 
     /// The peer URLs at which other members may be found. Empty for a single member.
     pub fn peer_urls(&self) -> Vec<String> {
-        let record = self.repairs.record();
-        // The flags may be outdated, so they count only if they cannot make a single member wait for peers.
-        if record.member_id != 0 && record.peer_urls.is_empty() {
-            return Vec::new();
-        }
-        let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
-        let mut urls: Vec<String> = others.flat_map(|(_, urls)| urls).chain(&record.peer_urls).cloned().collect();
-        urls.sort_unstable();
-        urls.dedup();
-        urls
+        peer_urls(self.config, self.repairs)
     }
+}
+
+/// The members that may take the clients of this one. A restored or forced member has none, because its former peers may have the
+/// same cluster id and another history.
+pub(super) fn relay_peers(
+    config: &Config,
+    repairs: &RepairLog,
+    Identity { cluster_id, member_id }: Identity,
+) -> Option<RelayPeers> {
+    let dirs = config.dirs();
+    let is_guarded = repairs.record().is_guarded;
+    let starts_anew = config.force_new_cluster || dirs.has(Marker::Recover) || dirs.has(Marker::Restored);
+    (cluster_id != 0 && !is_guarded && !starts_anew).then(|| RelayPeers {
+        cluster_id,
+        member_id,
+        peer_urls: peer_urls(config, repairs),
+    })
+}
+
+fn peer_urls(config: &Config, repairs: &RepairLog) -> Vec<String> {
+    let record = repairs.record();
+    // The flags may be outdated, so they count only if they cannot make a single member wait for peers.
+    if record.member_id != 0 && record.peer_urls.is_empty() {
+        return Vec::new();
+    }
+    let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
+    let mut urls: Vec<String> = others.flat_map(|(_, urls)| urls).chain(&record.peer_urls).cloned().collect();
+    urls.sort_unstable();
+    urls.dedup();
+    urls
 }

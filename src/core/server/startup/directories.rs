@@ -1,7 +1,7 @@
 //! Creates, locks and syncs the directories of a starting member.
 
 use std::fs;
-use std::io::Read;
+use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::thread;
@@ -66,10 +66,9 @@ impl DataDir {
         let path = self.lock();
         let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path);
         let file = lock(file.map_err(|e| Fault::io("open", &path, &e))?, &path, "data")?;
-        let pid = format!("{}\n", std::process::id());
         // The pid is only for another process's error message. A full disk must not prevent
         // startup, because only a running server can free space.
-        if let Err(error) = file.write_all_at(pid.as_bytes(), 0).and_then(|()| file.set_len(pid.len() as u64)) {
+        if let Err(error) = write_pid(&file) {
             log::warn!(path:% = path.display(), error:% = error; "cannot write the process id to the lock file");
         }
         let mut locks = vec![file];
@@ -78,6 +77,14 @@ impl DataDir {
             locks.push(lock(dir, &self.wal, "WAL")?);
         }
         Ok(locks)
+    }
+
+    /// Fails if the device rejects a write to the `lock` file. The member would otherwise start, and exit at its first entry.
+    pub(super) fn check_is_writable(&self, lock: &fs::File) -> Result<(), Fault> {
+        match write_pid(lock).and_then(|()| lock.sync_data()).map_err(|error| Fault::io("write", &self.lock(), &error)) {
+            Err(fault) if fault.is_from_disk() => Err(fault),
+            _ => Ok(()),
+        }
     }
 
     /// Creates any missing directories.
@@ -147,6 +154,12 @@ impl DataDir {
         }
         Ok(())
     }
+}
+
+fn write_pid(file: &fs::File) -> io::Result<()> {
+    let pid = format!("{}\n", std::process::id());
+    file.write_all_at(pid.as_bytes(), 0)?;
+    file.set_len(pid.len() as u64)
 }
 
 /// Takes an exclusive lock on `file`, which was opened from `path`, waiting up to [`LOCK_WAIT`].

@@ -2,6 +2,7 @@
 //!
 //! `inspect` gathers the facts, `plan` decides, and `execute` acts: through `recovery` if the member can start, and otherwise
 //! through `hold`, `fetch` or `replace`, which all poll the peers in `wait`. A single member turns to its `backups`.
+//! If the disk fails any of that, a member with peers waits in `standby`.
 
 mod backups;
 mod bootstrap;
@@ -19,6 +20,7 @@ mod own_log;
 mod plan;
 mod recovery;
 mod replace;
+mod standby;
 mod tuning;
 mod wait;
 
@@ -135,7 +137,7 @@ impl Server {
     ) -> Result<Server, Fault> {
         let cluster = cluster.into();
         let Opened { wal, core, settings, compactor, applied, locks, shared, stopping, guard } =
-            open(config, extra, &host, tuning, cluster)?;
+            standby::until_disk_works(config, &host, cluster, || open(config, extra, &host, tuning, cluster))?;
         let handle = Handle::new(shared.clone());
         let reports = shared.clone();
         let wal = wal::Writer::start(wal, observer, Box::new(move |report| reports.inbox.push(Input::Wal(report))))?;

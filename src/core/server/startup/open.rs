@@ -122,6 +122,9 @@ pub(crate) fn open(
     if stored.tables.membership.is_removed(own) {
         return Err(removal_fault(own, &dirs));
     }
+    if cluster.hooks.status.is_some() && !start.peer_urls().is_empty() && !config.unsafe_no_fsync {
+        dirs.check_is_writable(&locks[0])?;
+    }
     log::info!("starting member {own} of cluster {:x}", log.identity.cluster_id);
 
     let conf = stored.tables.membership.conf_state();
