@@ -122,7 +122,7 @@ fn idle(has_log: bool) -> Idle {
     back_up(&server);
     let first = server.client().call(&key("a")).revision();
     let before = volume.settle();
-    idle::play(&server, NODES, IDLE);
+    idle::play(&server, NODES, IDLE, idle::DEFAULT_RENEWAL);
     let bytes = volume.wear(before).bytes;
     assert_log(&backups, has_log);
     let all = server.client().call(&everything());
@@ -137,7 +137,7 @@ fn stick_megabytes_per_day() -> f64 {
     idle::fill(&server, NODES);
     back_up(&server);
     let before = stick.settle();
-    idle::play(&server, NODES, IDLE);
+    idle::play(&server, NODES, IDLE, idle::DEFAULT_RENEWAL);
     stick.wear(before).bytes as f64 / 1e6 * Duration::from_hours(24).div_duration_f64(IDLE)
 }
 

@@ -25,6 +25,9 @@ const COMPACTION_LOCK: &str = "compact_rev_key";
 /// The number of older revisions at the start. kine never compacts the last 1000.
 pub const HISTORY: usize = 1000;
 
+/// The time between two renewals of an election.
+pub const DEFAULT_RENEWAL: Duration = Duration::from_secs(2);
+
 /// Stores the objects of a fresh cluster with `nodes` nodes, and a history of lease renewals.
 pub fn fill(server: &Server, nodes: usize) {
     let filler = Bytes::from(vec![b'x'; 1 << 20]);
@@ -41,7 +44,7 @@ pub fn fill(server: &Server, nodes: usize) {
 }
 
 /// Runs the load for `length`.
-pub fn play(server: &Server, nodes: usize, length: Duration) {
+pub fn play(server: &Server, nodes: usize, length: Duration, renewal: Duration) {
     let end = Instant::now() + length;
     let every = |seconds: f64, offset: f64, action: &mut dyn FnMut()| {
         let started = Instant::now() + Duration::from_secs_f64(offset);
@@ -64,8 +67,8 @@ pub fn play(server: &Server, nodes: usize, length: Duration) {
         }
         let leases = Resource::named("leases");
         let renewals = [
-            ("kube-controller-manager", 2.0, leases.size, 0.0),
-            ("kube-scheduler", 2.0, leases.size, 0.7),
+            ("kube-controller-manager", renewal.as_secs_f64(), leases.size, 0.0),
+            ("kube-scheduler", renewal.as_secs_f64(), leases.size, 0.7),
             ("apiserver-1", 10.0, 720, 0.3),
         ];
         for (name, seconds, size, offset) in renewals {
@@ -111,13 +114,13 @@ pub fn play(server: &Server, nodes: usize, length: Duration) {
 }
 
 /// Starts the two elections that k3s adds: its own, and the cloud controller manager's.
-pub(super) fn start_k3s_elections(server: &Server) -> [Periodic; 2] {
+pub(super) fn start_k3s_elections(server: &Server, renewal: Duration) -> [Periodic; 2] {
     let leases = Resource::named("leases");
     ["k3s", "k3s-cloud-controller-manager"].map(|name| {
         let mut lease = Object::new(server, leases.key_in("kube-system", name), leases.size);
         // Renewals that coincide would share a sync.
         std::thread::sleep(Duration::from_millis(450));
-        Periodic::start(Duration::from_secs(2), move || lease.write(0))
+        Periodic::start(renewal, move || lease.write(0))
     })
 }
 

@@ -235,11 +235,13 @@ impl Case {
 
     fn measure(mut self, length: Duration) -> Figures {
         let lead_in = LEAD_IN.min(length);
+        let has_generated_timings = self.instance.store == Store::Bramble && !self.peers.is_empty();
+        let renewal = if has_generated_timings { Duration::from_secs(5) } else { idle::DEFAULT_RENEWAL };
         let window = std::thread::scope(|scope| {
             let _database = LockedFile::new(&db_path(self.instance.server.data_dir()));
-            let _elections = (!self.peers.is_empty()).then(|| idle::start_k3s_elections(&self.instance.server));
+            let _elections = (!self.peers.is_empty()).then(|| idle::start_k3s_elections(&self.instance.server, renewal));
             if self.control_plane.is_none() {
-                scope.spawn(|| idle::play(&self.instance.server, self.nodes, lead_in + length));
+                scope.spawn(|| idle::play(&self.instance.server, self.nodes, lead_in + length, renewal));
             }
             std::thread::sleep(lead_in);
             self.instance.count(length)

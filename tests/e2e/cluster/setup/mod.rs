@@ -73,6 +73,8 @@ fn init_writes_private_folders_and_overwrites_nothing() {
         assert_eq!(text.contains(&written["ca.key"]), name == "ca.key");
         assert!(!name.ends_with(".crt") || validity(text).0 == 0, "{name} is not valid in 1970");
     }
+    let timings = "[leader-elect-lease-duration=30s, leader-elect-renew-deadline=24s, leader-elect-retry-period=5s]";
+    assert_eq!(written["pi2/k3s.yaml"].matches(timings).count(), 3);
     assert!(written["pi2/k3s.yaml"].contains("datastore-endpoint: \"https://127.0.0.1:2379\"\n"));
     assert!(written["pi2/kubeadm.yaml"].contains("endpoints: [\"https://127.0.0.1:2379\"]\n"));
     assert!(written["pi2/client.env"].contains("'https://pi1:2379,https://10.0.0.2:2379,https://[fd00::3]:2379'"));

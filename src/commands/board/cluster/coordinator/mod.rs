@@ -22,6 +22,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use super::pki::roster::Board;
+use crate::board::cluster::pki::kubernetes::ELECTIONS_NOTICE;
 use crate::board::k3s::model::handover::IF_LOST;
 use crate::board::machine::service::tuning::{LAZYTIME_NOTICE, LOW_WEAR_ENDS};
 use crate::board::operation::pending;
@@ -69,6 +70,9 @@ pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
     let mut plan = Plan { lines, risks, question };
     if matches!(command, Command::Init(_) | Command::Add(_) | Command::Replace { .. }) {
         plan.say(LAZYTIME_NOTICE);
+    }
+    if matches!(command, Command::Init(_) | Command::Add(_) | Command::Sync(_)) {
+        plan.say(ELECTIONS_NOTICE);
     }
     let steps = Steps { rollout: &rollout, options };
     if options.consent.dry_run {

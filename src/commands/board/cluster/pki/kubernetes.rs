@@ -14,8 +14,18 @@ pub const ELECTING_COMPONENTS: [&str; 3] =
     ["kube-controller-manager-arg", "kube-scheduler-arg", "kube-cloud-controller-manager-arg"];
 /// The end of each line that extends the deadlines of an election.
 pub const DEADLINES_COMMENT: &str = " # to outlast a dead member's connection";
-/// kube-apiserver sends requests to a dead endpoint for 10 s, which is also the default deadline. k3s's own election has these.
-const DEADLINES: [(&str, &str); 2] = [("leader-elect-lease-duration", "45s"), ("leader-elect-renew-deadline", "30s")];
+/// The timings of a server with a member. They outlast a restart of that member, and the rarer renewals spare the cards.
+const DEADLINES: [(&str, &str); 3] = [(LEASE, "30s"), (RENEW_DEADLINE, "24s"), (RETRY_PERIOD, "5s")];
+/// Those of a server without one. Its kube-apiserver sends requests to a dead endpoint for 10 s.
+const REMOTE_DEADLINES: [(&str, &str); 3] = [(LEASE, "45s"), (RENEW_DEADLINE, "30s"), (RETRY_PERIOD, "5s")];
+/// The flags that set the timings of an election.
+pub const TIMING_FLAGS: [&str; 3] = [LEASE, RENEW_DEADLINE, RETRY_PERIOD];
+const LEASE: &str = "leader-elect-lease-duration";
+const RENEW_DEADLINE: &str = "leader-elect-renew-deadline";
+pub const RETRY_PERIOD: &str = "leader-elect-retry-period";
+/// The price of [`DEADLINES`], for a plan.
+pub const ELECTIONS_NOTICE: &str =
+    "k3s's elections get 30 s leases, to outlast a slow card. A dead server's controllers then move 15 s later.";
 
 /// The members that a server connects to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,10 +71,11 @@ pub fn write(dir: &Path, installed: &str, endpoints: Endpoints, boards: &[Board]
          endpoints: [\"{}\"]\n    caFile: {ca}\n    certFile: {cert}\n    keyFile: {key}\n",
         urls.join("\", \"")
     );
+    let deadlines = if endpoints == Endpoints::Remote { REMOTE_DEADLINES } else { DEADLINES };
+    let flags = deadlines.map(|(name, value)| format!("{name}={value}")).join(", ");
+    k3s.extend(ELECTING_COMPONENTS.map(|setting| format!("{setting}+: [{flags}]{DEADLINES_COMMENT}\n")));
     if endpoints == Endpoints::Remote {
-        let flags = DEADLINES.map(|(name, value)| format!("{name}={value}")).join(", ");
-        k3s.extend(ELECTING_COMPONENTS.map(|setting| format!("{setting}+: [{flags}]{DEADLINES_COMMENT}\n")));
-        let arguments = DEADLINES.map(|(name, value)| format!("    - {{name: {name}, value: {value}}}\n")).concat();
+        let arguments = deadlines.map(|(name, value)| format!("    - {{name: {name}, value: {value}}}\n")).concat();
         kubeadm.extend(["controllerManager", "scheduler"].map(|component| format!("{component}:\n  extraArgs:\n{arguments}")));
     }
     folder::write(&dir.join(K3S_SETTINGS), &k3s)?;

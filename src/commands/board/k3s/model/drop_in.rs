@@ -12,7 +12,7 @@ use bramble_core::error::Fault;
 use bramble_core::host::crc32c::crc32c;
 
 use super::config::{ENDPOINT, Origin, Settings};
-use super::elections;
+use super::elections::{self, OwnersTimings};
 use crate::board::cluster::pki::kubernetes::{DEADLINES_COMMENT, K3S_SETTINGS};
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED};
 use crate::board::machine::paths::K3S_DROP_IN;
@@ -38,6 +38,7 @@ pub struct DropIn {
     /// The path of the file among k3s's drop-ins.
     pub path: PathBuf,
     pub texts: Texts,
+    owners_timings: OwnersTimings,
 }
 
 impl DropIn {
@@ -45,7 +46,9 @@ impl DropIn {
     pub fn read(settings: &Settings) -> Result<DropIn> {
         let path = settings.drop_in_dir.join(NAME);
         let read = |path: &Path| folder::read_if_exists(path).map(Option::unwrap_or_default);
-        Ok(DropIn { texts: Texts { config: read(&path)?, unit: read(Path::new(K3S_DROP_IN))? }, path })
+        let texts = Texts { config: read(&path)?, unit: read(Path::new(K3S_DROP_IN))? };
+        let owners_timings = OwnersTimings::of(settings, &Origin::DropIn(path.clone()), &operators_lines(&texts.config));
+        Ok(DropIn { path, texts, owners_timings })
     }
 
     /// The origin of the settings in the first file.
@@ -91,12 +94,18 @@ impl DropIn {
         Ok(Some(texts))
     }
 
-    /// The texts with the endpoints and certificates of the installed folder.
+    /// The texts with the endpoints, certificates and election timings of the installed folder.
     pub fn with_folder(&self) -> Result<Texts> {
-        Ok(Texts { config: folder_settings()? + &self.without_datastore().config, unit: String::new() })
+        let generated = folder_settings()?;
+        let unit =
+            self.owners_timings.directive(&generated).map(|directive| format!("{}\n[Service]\n{directive}", folder::NOTICE));
+        Ok(Texts {
+            config: self.owners_timings.lines(&generated) + &self.without_datastore().config,
+            unit: unit.unwrap_or_default(),
+        })
     }
 
-    /// The same as variables, which an agent ignores.
+    /// The same as variables, which an agent ignores. Only k3s's own elections have variables.
     pub fn with_folder_variables(&self) -> Result<Texts> {
         let convert = |line: &str| match line.strip_prefix("datastore-").and_then(|setting| setting.split_once(": ")) {
             Some((name, value)) => {
@@ -105,7 +114,8 @@ impl DropIn {
             None if line.ends_with(DEADLINES_COMMENT) => String::new(),
             None => format!("{line}\n"),
         };
-        let directives: String = folder_settings()?.lines().map(convert).collect();
+        let generated = folder_settings()?;
+        let directives: String = generated.lines().map(convert).chain(self.owners_timings.directive(&generated)).collect();
         Ok(Texts { unit: format!("[Service]\n{directives}"), ..self.without_datastore() })
     }
 

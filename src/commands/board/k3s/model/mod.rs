@@ -9,7 +9,7 @@
 //! state.rs         the table from the facts to a state and a next step
 //! report.rs        shows that state
 //! drop_in.rs       the files in which Bramble selects a datastore
-//! elections.rs     the leader election settings of a sole server
+//! elections.rs     the leader election settings
 //! follow.rs        gives k3s the service's new endpoints and certificates
 //! node.rs          what the store holds about a node
 //! record.rs        the version and flags that backups carry

@@ -11,6 +11,7 @@ use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::facts::Survey;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::coordinator::workspace::{Options, Workspace};
+use crate::board::cluster::pki::kubernetes::ELECTIONS_NOTICE;
 use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::k3s::model::{Direction, Handover, Stage};
 use crate::board::k3s::single::proposal::points;
@@ -106,6 +107,7 @@ impl<'a> Coordinator<'a> {
             }
             Direction::Switch => {
                 plan.say("Plan: stop k3s everywhere, and copy etcd's data to a Bramble cluster. Agents need no change.");
+                plan.say(format!("- {ELECTIONS_NOTICE}"));
                 let dir = self.options.dir.display();
                 plan.say(format!(
                     "- Keep {dir}. Only `bramble cluster` then adds and removes servers: a deleted Node still votes."

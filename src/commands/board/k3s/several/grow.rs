@@ -36,9 +36,12 @@ pub fn invite(command: &Command, boards: &[Surveyed], ssh: &Ssh) {
             Err(error) => warn(&error),
         }
     }
-    for (line, names) in ready {
+    for (line, names) in &ready {
         println_escaped!("k3s's token is in place on {}. To make such a board a server, run there:", names.join(", "));
         println_escaped!("  {line}");
+    }
+    if !ready.is_empty() && matches!(command, Command::Init(_) | Command::Add(_)) {
+        println_lossy!("Then run `bramble cluster sync --ssh` here, which gives the new servers the longer leases.");
     }
 }
 
