@@ -98,6 +98,11 @@ impl Volume {
         self.dir.path().join("image")
     }
 
+    /// Remounts the volume. No file may be open for writing.
+    pub fn set_read_only(&self, is_read_only: bool) {
+        run(Command::new("mount").args(["-o", if is_read_only { "remount,ro" } else { "remount,rw" }]).arg(&self.mount)).unwrap();
+    }
+
     /// The device's number, as `MAJOR:MINOR`.
     pub fn device(&self) -> String {
         let device = std::fs::metadata(&self.mount).unwrap().dev();

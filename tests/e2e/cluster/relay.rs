@@ -1,8 +1,9 @@
 //! A member that makes no progress leaves service, hands over leadership, and relays the gRPC clients of its own host.
 
 use std::path::Path;
+use std::time::Duration;
 
-use bramble::pb::etcdserverpb::{DefragmentRequest, RangeRequest, RangeResponse, StatusRequest};
+use bramble::pb::etcdserverpb::{DefragmentRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest};
 
 use super::OPERATIONS;
 use super::load::{Load, Workload, under_load};
@@ -18,9 +19,11 @@ use crate::support::load::filler;
 use crate::support::measure::slow_volume::{SlowVolume, Stall};
 use crate::support::process::evict_mapped;
 use crate::support::random::Random;
-use crate::support::requests::{Unary, key, put};
+use crate::support::requests::{Unary, Watch, key, put, watch};
 use crate::support::server::{Builder, Target, free_port};
-use crate::support::{Client, Etcdctl, Security, Server, Version, under_test};
+use crate::support::volume::Volume;
+use crate::support::wait::DEADLINE;
+use crate::support::{Client, Code, Etcdctl, Security, Server, Version, under_test};
 
 /// The member that relays.
 const LOCAL: Id = 0;
@@ -120,12 +123,45 @@ fn member_relays_while_it_is_out_of_service() {
     let own = etcdctl(&cluster, Version::Own, &["endpoint", "status"]);
     assert!(own.contains(&format!("{:x}", cluster.id(LOCAL))), "{own}");
 
-    let relayed = until_slowly("a relayed connection", || connect(&server.local_target()));
+    let relayed = until_slowly("a relayed connection", || connect(&server.local_target())).with_timeout(DEADLINE);
+    let mut watcher = Watch::open(&relayed);
+    watcher.create(watch("other"));
+    let mut unfinished: Stream<RangeRequest, RangeResponse> = relayed.open(RangeRequest::PATH, &[]);
     cluster.heal();
     wait_for_responder(&cluster, &[LOCAL]);
-    until_slowly("the relayed connection to end", || {
-        relayed.try_call(&StatusRequest {}).err().filter(|status| status.message.starts_with("transport"))
-    });
+    // The target drains the connection, which ends a watch, but no other request.
+    assert_eq!(watcher.stream.end().code, Code::Unavailable);
+    until_slowly("the connection to take no new request", || relayed.try_call(&StatusRequest {}).err());
+    unfinished.try_send_last(&key("k")).unwrap();
+    assert_eq!(unfinished.recv().header.unwrap().member_id, cluster.id(TARGET));
+}
+
+#[test]
+fn burst_on_a_slow_link_fails_no_write() {
+    let cluster = start(3, |_, builder| builder);
+    let client = cluster.server(LOCAL).client();
+    client.call(&put("k", ""));
+    cluster.limit_bandwidth(LOCAL, 10);
+    let burst: Vec<_> = (0..10).map(|number| put(format!("large{number}"), filler(600_000))).collect();
+    for result in client.call_all(&burst, burst.len()) {
+        result.unwrap();
+    }
+    // A departure would have drained this connection.
+    assert_eq!(responder_name(&client), Some(name(LOCAL)));
+}
+
+#[test]
+fn system_member_on_a_read_only_card_waits_and_relays() {
+    let Some(card) = Volume::mount(128 << 20) else { return };
+    let mut cluster =
+        start(3, |member, builder| if member == LOCAL { builder.data_dir(card.path().join("data")) } else { builder });
+    cluster.terminate(LOCAL);
+    card.set_read_only(true);
+    cluster.spawn(LOCAL);
+    wait_for_responder(&cluster, &[LEADER, TARGET]);
+    cluster.server(LOCAL).wait_for_phase("cannot use its disk");
+    card.set_read_only(false);
+    wait_for_responder(&cluster, &[LOCAL]);
 }
 
 #[test]
@@ -188,17 +224,18 @@ fn member_does_not_relay_to_one_that_demands_less_of_clients() {
 }
 
 /// Stalls a server's card, and starts reads of an evicted value on more connections than the server has threads for them.
-fn hang_reads(server: &Server, card: &SlowVolume) -> (Stall, Vec<Stream<RangeRequest, RangeResponse>>) {
+fn hang_reads(server: &Server, card: &SlowVolume) -> (Stall, Vec<Client>, Vec<Stream<RangeRequest, RangeResponse>>) {
     server.client().call(&put("old", filler(20_000)));
     server.client().call(&DefragmentRequest {});
-    let mut reads: Vec<_> = (0..8).map(|_| server.client().open(RangeRequest::PATH, &[])).collect();
+    let clients: Vec<_> = (0..8).map(|_| server.client()).collect();
+    let mut reads: Vec<_> = clients.iter().map(|client| client.open(RangeRequest::PATH, &[])).collect();
     let stall = card.stall();
     evict_mapped(server, &db_path(server.data_dir()));
     for read in &mut reads {
         read.try_send_last(&RangeRequest { serializable: true, ..key("old") }).unwrap();
     }
     until_slowly("a read to reach the card", || card.volume.has_pending_read().then_some(()));
-    (stall, reads)
+    (stall, clients, reads)
 }
 
 #[test]
@@ -206,7 +243,7 @@ fn system_serial_hung_reads_block_no_other_connection() {
     let Some(card) = SlowVolume::mount() else { return };
     let server = Server::builder().data_dir(card.volume.path().join("data")).start();
     let others = [(); 4].map(|()| server.client());
-    let (stall, reads) = hang_reads(&server, &card);
+    let (stall, _clients, reads) = hang_reads(&server, &card);
     for other in others.iter().chain([&server.client()]) {
         assert_eq!(responder_name(other), Some(name(LOCAL)));
     }
@@ -223,11 +260,35 @@ fn system_serial_member_with_a_hung_read_relays() {
     let cluster =
         start(3, |member, builder| if member == LOCAL { builder.data_dir(card.volume.path().join("data")) } else { builder });
     let server = cluster.server(LOCAL);
-    let (stall, _reads) = hang_reads(server, &card);
+    let (stall, clients, reads) = hang_reads(server, &card);
     wait_for_responder(&cluster, &[LEADER, TARGET]);
     assert_eq!([get(server, "/livez").status, get(server, "/readyz").status], [200, 503]);
+    // Even a connection whose read hangs sends its new requests away.
+    for client in clients {
+        until_slowly("a GOAWAY", || responder_name(&client).is_none().then_some(()));
+    }
     drop(stall);
+    for mut read in reads {
+        assert_eq!(read.recv().count, 1);
+    }
     wait_for_responder(&cluster, &[LOCAL]);
+}
+
+#[test]
+fn system_serial_short_pause_fails_no_request() {
+    let Some(card) = SlowVolume::mount() else { return };
+    let cluster =
+        start(3, |member, builder| if member == LOCAL { builder.data_dir(card.volume.path().join("data")) } else { builder });
+    let (stall, clients, reads) = hang_reads(cluster.server(LOCAL), &card);
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert!(clients[0].call(&PutRequest { prev_kv: true, ..put("old", "new") }).prev_kv.is_some()));
+        scope.spawn(|| clients[1].call(&DefragmentRequest {}));
+        std::thread::sleep(Duration::from_millis(2500));
+        drop(stall);
+    });
+    for mut read in reads {
+        assert_eq!(read.recv().count, 1);
+    }
 }
 
 /// Writes through a follower until another member than [`LEADER`] leads and accepts the write.

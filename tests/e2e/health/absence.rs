@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bramble::pb::etcdserverpb::CompactionRequest;
+use bramble::pb::etcdserverpb::{CompactionRequest, MemberRemoveRequest};
 
 use super::{expect, expect_cleared, expect_healthy, find};
 use crate::support::cluster::members::{Address, Cluster, until_slowly};
@@ -49,6 +49,10 @@ fn system_full_member_turns_clients_away_only_while_the_others_have_space() {
     command::run(&under_test(), &["--endpoints", &full.url(), "endpoint", "hashkv"]).success();
 
     cluster.move_leader(0);
+    until_slowly("the leader to keep a member that writes depend on", || {
+        assert_eq!(cluster.server(0).client().fail(&MemberRemoveRequest { id: cluster.id(1) }).code, Code::Unavailable);
+        cluster.server(0).log().contains("refusing to remove").then_some(())
+    });
     cluster.fill_disk(1);
     expect(cluster.server(0), "quorum-failing", "critical", "no majority");
     expect_cleared(cluster.server(2), "out-of-service");

@@ -140,3 +140,21 @@ fn soak_upgrade_ends_mixed_versions() {
     expect_cleared(cluster.server(0), "mixed-versions");
     expect_healthy(cluster.server(0));
 }
+
+#[test]
+fn no_member_is_healthy_while_a_write_cannot_commit() {
+    let mut cluster = Cluster::of(under_test(), 3, &["--election-timeout=5000"]);
+    cluster.move_leader(0);
+    for follower in [1, 2] {
+        cluster.set_link(0, follower, LinkConditions { drops_full_packets: true, ..LinkConditions::HEALTHY });
+    }
+    cluster.try_call(0, &put("large", vec![1; 8000])).unwrap_err();
+    for member in 0..3 {
+        let finding = expect(cluster.server(member), "quorum-failing", "critical", "MTU").to_string();
+        assert!(finding.contains("m2 or m3") || finding.contains("m3 or m2"), "{finding}");
+    }
+    cluster.heal();
+    for member in 0..3 {
+        expect_cleared(cluster.server(member), "quorum-failing");
+    }
+}

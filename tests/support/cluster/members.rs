@@ -424,6 +424,11 @@ impl Cluster {
         self.proxy.set(self.first + from, self.first + to, conditions);
     }
 
+    /// Limits the peer traffic of a member to this many Mbit/s in each direction.
+    pub fn limit_bandwidth(&self, member: Id, megabits: u64) {
+        self.proxy.limit_bandwidth(self.first + member, megabits * 125_000);
+    }
+
     /// Closes all peer connections. Data in flight is lost.
     pub fn reset_connections(&self) {
         self.proxy.reset_connections();

@@ -42,7 +42,9 @@ pub struct LinkConditions {
     /// Percentage of chunks that are lost. TCP retransmits them, so they and all later data are
     /// delayed.
     pub lost_percent: u64,
-    /// Bandwidth limit, or `None` for no limit.
+    /// A chunk that fills a packet holds up its connection, as a wrong MTU does.
+    pub drops_full_packets: bool,
+    /// Bandwidth limit of each connection, or `None` for no limit.
     pub bytes_per_sec: Option<u64>,
 }
 
@@ -56,6 +58,7 @@ impl LinkConditions {
         delay: Duration::ZERO,
         jitter: Duration::ZERO,
         lost_percent: 0,
+        drops_full_packets: false,
         bytes_per_sec: None,
     };
 }
@@ -65,6 +68,7 @@ const MIN_RTO: Duration = Duration::from_millis(200);
 /// The size of one read, and the number of chunks that a link buffers.
 const CHUNK_SIZE: usize = 16 << 10;
 const MAX_CHUNKS: usize = 64;
+const FULL_PACKET_BYTES: usize = 1400;
 
 /// The proxy. Dropping it closes all connections.
 pub struct Proxy {
@@ -90,6 +94,15 @@ struct Links {
     conditions: HashMap<(Id, Id), LinkConditions>,
     /// The number of times that all connections were closed.
     resets: u64,
+    bottleneck: Option<Bottleneck>,
+}
+
+/// The network interface of one member, which all its connections share.
+struct Bottleneck {
+    member: Id,
+    bytes_per_sec: u64,
+    /// When each direction has transmitted its queue.
+    free_at: [Instant; 2],
 }
 
 impl Proxy {
@@ -153,9 +166,15 @@ impl Proxy {
         self.shared.changed.notify(usize::MAX);
     }
 
+    /// Limits all connections of `member` together, in each direction.
+    pub fn limit_bandwidth(&self, member: Id, bytes_per_sec: u64) {
+        self.shared.links.lock().unwrap().bottleneck = Some(Bottleneck { member, bytes_per_sec, free_at: [Instant::now(); 2] });
+    }
+
     /// Removes the faults from all links.
     pub fn clear(&self) {
         self.shared.links.lock().unwrap().conditions.clear();
+        self.shared.links.lock().unwrap().bottleneck = None;
         self.shared.changed.notify(usize::MAX);
     }
 
@@ -227,6 +246,13 @@ impl Shared {
                     Timer::at(due).await;
                 }
                 self.until_open(link.0, link.1).await;
+                if chunk.len() > FULL_PACKET_BYTES {
+                    self.until(|links| !links.conditions.get(&link).is_some_and(|conditions| conditions.drops_full_packets))
+                        .await;
+                }
+                if let Some(transmitted) = self.pass_bottleneck(link, chunk.len()) {
+                    Timer::at(transmitted).await;
+                }
                 if chunk.is_empty() {
                     return server.close().await;
                 }
@@ -250,6 +276,18 @@ impl Shared {
         }
         let transmit_time = bytes_per_sec.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(length as f64 / rate as f64));
         due.max(earlier) + transmit_time
+    }
+
+    /// Queues a chunk at the bottleneck, if the link has one, and returns when it will have passed.
+    fn pass_bottleneck(&self, (from, to): (Id, Id), length: usize) -> Option<Instant> {
+        /// Makes up for this thread's late wakeups.
+        const ALLOWANCE: Duration = Duration::from_millis(20);
+        let mut links = self.links.lock().unwrap();
+        let bottleneck = links.bottleneck.as_mut()?;
+        let free_at = &mut bottleneck.free_at[[from, to].iter().position(|end| *end == bottleneck.member)?];
+        *free_at =
+            (Instant::now() - ALLOWANCE).max(*free_at) + Duration::from_secs_f64(length as f64 / bottleneck.bytes_per_sec as f64);
+        Some(*free_at)
     }
 
     fn conditions(&self, link: (Id, Id)) -> LinkConditions {
