@@ -4,7 +4,7 @@
 BENCH_PROFILE = $(if $(filter profile,$(NAME)),profiled,release)
 BENCH_BIN = $(abspath $(or $(AT),$(TARGET_DIR)/$(STATIC_TARGET)/$(BENCH_PROFILE)/bramble))
 MEASURED = $(filter-out list page,$(or $(NAME),throughput))
-KUBE_ORACLE = $(if $(filter wear k3s-switch bad-board,$(NAME)),oracle-kube)
+KUBE_ORACLE = $(if $(filter wear k3s-switch bad-board%,$(NAME)),oracle-kube)
 bench: toolchain oracle $(if $(KUBE_BIN),,$(KUBE_ORACLE)) ## Run a benchmark beside etcd: NAME=throughput, ... (NAME=list: list them)
 ifneq ($(MEASURED),)
 	tests/oracle/build.sh benchmark $(if $(filter kubernetes card steady-state backup-log,$(NAME)),kube-client) $(if $(filter kubernetes card k3s-switch,$(NAME)),kine)
@@ -14,7 +14,7 @@ endif
 		$(CARGO) bench --locked --workspace --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
 
 MAIN_PARTS := kubernetes card restart one-member wear k3s-switch
-MORE_PARTS := steady-state cold-start cluster failover bad-board bad-card repair backup backup-log undo
+MORE_PARTS := steady-state cold-start cluster failover bad-board bad-board-sweep bad-card repair backup backup-log undo
 PARTS ?= $(MAIN_PARTS)
 performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="kubernetes card restart one-member wear k3s-switch", or all
 	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"

@@ -68,6 +68,7 @@ const BENCHMARKS: &[Benchmark] = &[
         "Write pause after losing the leader; elections under stress; needs root (LOADS, ROUNDS, MINUTES)",
     ),
     (bad_board::NAME, bad_board::run, "API requests and elections while one board of three fails; needs root (LOADS, ROUNDS)"),
+    (bad_board::sweep::NAME, bad_board::sweep::run, "the same while its card pauses or its link is slow; needs root (LOADS)"),
     ("bad-card", bad_card::run, "Put latency while one card of three is slow; needs root"),
     ("slow-link", slow_link::run, "Puts of 2 to 500 kB over a link with a round trip of 40 ms"),
     ("cold-start", cold_start::run, "Startup from a slow disk, with less memory than the store needs; needs root"),

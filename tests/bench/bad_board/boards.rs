@@ -29,13 +29,13 @@ use crate::support::server::{Builder, free_port};
 use crate::support::wait::{DEADLINE, until_within};
 
 /// The member on the API server's board.
-const LOCAL: Id = 0;
+pub const LOCAL: Id = 0;
 /// The member that never fails. It leads when the event happens to a follower.
-const HEALTHY: Id = 1;
-const REMOTE: Id = 2;
+pub const HEALTHY: Id = 1;
+pub const REMOTE: Id = 2;
 
 /// The Leases of k3s's components that have the default renew deadline of 10 s.
-const ELECTIONS: [&str; 3] = ["controller-manager", "scheduler", "cloud-controller-manager"];
+pub const ELECTIONS: [&str; 3] = ["controller-manager", "scheduler", "cloud-controller-manager"];
 /// The settings of `bramble cluster init`, apart from names, addresses and files.
 const GENERATED: [(&str, &str); 4] = [
     ("ETCD_DIAL_INITIAL_CLUSTER", "true"),
@@ -43,17 +43,20 @@ const GENERATED: [(&str, &str); 4] = [
     ("ETCD_DEFAULT_MEMBER_LOCAL_ADDR", "true"),
     ("ETCD_MAX_REQUEST_BYTES", "2101248"),
 ];
+/// The timings that it generates for those elections.
+const GENERATED_TIMINGS: [&str; 3] =
+    ["--leader-elect-lease-duration=30s", "--leader-elect-renew-deadline=24s", "--leader-elect-retry-period=5s"];
 const EMBEDDED_ETCD: [&str; 3] = ["--heartbeat-interval=500", "--election-timeout=5000", "--watch-progress-notify-interval=5s"];
 
 const STALL: Duration = Duration::from_secs(60);
-/// How long a board is silent or a card is full: long enough to lose an election.
-const OUTAGE: Duration = Duration::from_secs(15);
+/// How long a board is silent or a card is unusable: long enough to lose an election with either timings.
+const OUTAGE: Duration = Duration::from_secs(30);
 /// The time between a leadership transfer and the event.
-const SETTLE: Duration = Duration::from_secs(2);
+pub const SETTLE: Duration = Duration::from_secs(2);
 /// The least time between the short events of all clusters. An API server that reconnects takes a core for a second or two.
 const SPACING: Duration = Duration::from_secs(6);
-/// How long the requests continue once all members serve. The local member ends its relays within this time.
-const AFTERMATH: Duration = Duration::from_secs(8);
+/// How long the requests continue once all members serve, and no client is relayed.
+const AFTERMATH: Duration = Duration::from_secs(3);
 const MISSED_WRITES: usize = 20_000;
 
 /// Held during the parts of a round that use all cores, so that they do not overlap those of another cluster.
@@ -69,7 +72,8 @@ pub struct Round {
 
 impl fmt::Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Requests { sent, slowest, slowest_at, errors } = &self.requests;
+        let Requests { sent, slowest, slowest_at, outage, errors } = &self.requests;
+        write!(f, "outage {:.3} s, ", outage.as_secs_f64())?;
         write!(f, "slowest {:.3} s at {:.1} s, ", slowest.as_secs_f64(), slowest_at.as_secs_f64())?;
         write!(f, "{} of {sent} requests failed, {} elections lost", errors.len(), self.lost_elections)?;
         errors.first().map_or(Ok(()), |error| write!(f, "; first error {error:.250}"))
@@ -79,6 +83,8 @@ impl fmt::Display for Round {
 /// The processes and disks for one case. The fields are in drop order.
 pub struct Boards {
     case: Case,
+    /// The flags of the elections.
+    timings: Vec<String>,
     plane: ControlPlane,
     cluster: Cluster,
     /// The local member's device, if the event needs one.
@@ -99,12 +105,9 @@ impl Boards {
         if case.event == Event::Repair {
             store_100_megabytes(&mut cluster);
         }
-        let mut plane = ControlPlane::start_apiserver_only(&cluster.server(LOCAL).into(), &[]);
-        requests::create_old_objects(&plane.api());
-        for lease in ELECTIONS {
-            plane.start_election(lease, &[]);
-        }
-        Boards { case, plane, cluster, card, _dir: dir }
+        let timings = if side == Side::Bramble { GENERATED_TIMINGS.map(String::from).into() } else { Vec::new() };
+        let plane = start_control_plane(&cluster, &timings);
+        Boards { case, timings, plane, cluster, card, _dir: dir }
     }
 
     /// Measures one event and the recovery from it.
@@ -117,7 +120,7 @@ impl Boards {
         }
         let leader = if self.case.is_leader { affected } else { HEALTHY };
         self.cluster.move_leader(leader);
-        if matches!(event, Event::Silent | Event::Full | Event::Upgrade) {
+        if matches!(event, Event::Silent | Event::Full | Event::ReadOnly | Event::Upgrade) {
             let _turn = TURN.lock();
             sleep(SPACING);
         } else {
@@ -138,9 +141,9 @@ impl Boards {
             self.inject();
             self.recover(affected);
             drop(cpu);
-            sleep(AFTERMATH);
+            await_aftermath(&self.cluster);
         });
-        Round { requests, lost_elections: self.plane.restart_lost_elections(&ELECTIONS) }
+        Round { requests, lost_elections: self.plane.restart_lost_elections(&ELECTIONS, &self.timings) }
     }
 
     /// Saves the logs of the members and the control plane below `target/tmp`.
@@ -161,6 +164,7 @@ impl Boards {
             Event::StalledReads => self.stall_with_reads(),
             Event::StalledWrites => self.card().volume.freeze(STALL).wait(),
             Event::Full => self.fill_card(),
+            Event::ReadOnly => self.restart_read_only(),
             Event::Upgrade => self.cluster.terminate(LOCAL),
             Event::Repair => self.corrupt_and_repair(),
         }
@@ -206,6 +210,17 @@ impl Boards {
         fs::remove_file(filler).unwrap();
     }
 
+    /// Either server exits at its first failed write. The kill stands for that, because a remount needs the files closed.
+    fn restart_read_only(&mut self) {
+        self.cluster.kill(LOCAL);
+        self.card().volume.set_read_only(true);
+        for _ in 0..OUTAGE.as_secs() / restart_delay().as_secs() {
+            sleep(restart_delay());
+            self.cluster.heal();
+        }
+        self.card().volume.set_read_only(false);
+    }
+
     fn corrupt_and_repair(&mut self) {
         let data_dir = self.cluster.server(LOCAL).data_dir().to_owned();
         let db = File::options().write(true).open(db_path(&data_dir)).unwrap();
@@ -227,8 +242,28 @@ impl Boards {
     }
 }
 
+/// Starts the local board's API server, and the elections with `timings`.
+pub fn start_control_plane(cluster: &Cluster, timings: &[String]) -> ControlPlane {
+    let mut plane = ControlPlane::start_apiserver_only(&cluster.server(LOCAL).into(), &[]);
+    requests::create_old_objects(&plane.api());
+    for lease in ELECTIONS {
+        plane.start_election(lease, timings);
+    }
+    plane
+}
+
+/// Waits until the API server has been back at its own member for [`AFTERMATH`].
+pub fn await_aftermath(cluster: &Cluster) {
+    until_within("the relay to end", 2 * DEADLINE, Duration::from_millis(500), || {
+        let log = cluster.server(LOCAL).log();
+        let last = log.lines().rfind(|line| line.contains("relaying this host's clients") || line.contains("stopped"));
+        last.is_none_or(|line| !line.contains("to another member")).then_some(())
+    });
+    sleep(AFTERMATH);
+}
+
 /// Configures a member whose files are in `dir`.
-fn configure(builder: Builder, side: Side, dir: &Path) -> Builder {
+pub fn configure(builder: Builder, side: Side, dir: &Path) -> Builder {
     let builder = builder.binary(side.binary()).peer_tls().data_dir(dir.join("data"));
     match side {
         Side::Bramble => GENERATED.into_iter().fold(builder.installed(), |builder, (name, value)| builder.env(name, value)),

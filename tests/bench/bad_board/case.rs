@@ -11,34 +11,36 @@ pub enum Event {
     StalledReads,
     StalledWrites,
     Full,
+    ReadOnly,
     Upgrade,
     Repair,
 }
 
 /// Each event, its name in `LOADS`, and its title on the page.
-const EVENTS: [(Event, &str, &str); 7] = [
+const EVENTS: [(Event, &str, &str); 8] = [
     (Event::Silent, "silent", "Another board goes silent"),
     (Event::Returns, "returns", "Another board returns after 20,000 writes"),
     (Event::StalledReads, "stalled-reads", "This board's card stalls for 60 s, reads included"),
     (Event::StalledWrites, "stalled-writes", "This board's card stalls for 60 s, writes alone"),
     (Event::Full, "full", "This board's card fills"),
+    (Event::ReadOnly, "read-only", "This board's card turns read-only"),
     (Event::Upgrade, "upgrade", "This board's member is upgraded"),
     (Event::Repair, "repair", "This board's member repairs 100 MB"),
 ];
 
 impl Event {
-    /// The limit for the slowest API request.
+    /// The limit for the time until a new API request succeeds.
     pub fn target(self) -> Duration {
         match self {
             Event::StalledWrites => Duration::from_millis(100),
             Event::Silent | Event::Returns => Duration::from_secs(1),
-            Event::StalledReads | Event::Full | Event::Upgrade | Event::Repair => Duration::from_secs(4),
+            Event::StalledReads | Event::Full | Event::ReadOnly | Event::Upgrade | Event::Repair => Duration::from_secs(8),
         }
     }
 
     /// Whether the member needs a device of its own.
     pub fn needs_card(self) -> bool {
-        matches!(self, Event::StalledReads | Event::StalledWrites | Event::Full)
+        matches!(self, Event::StalledReads | Event::StalledWrites | Event::Full | Event::ReadOnly)
     }
 }
 

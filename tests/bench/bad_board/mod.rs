@@ -6,6 +6,7 @@
 mod boards;
 mod case;
 mod requests;
+pub mod sweep;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Barrier, Mutex};
@@ -22,7 +23,7 @@ use case::Event;
 /// The benchmark's name.
 pub const NAME: &str = "bad-board";
 /// The report's rows for each case.
-pub const FIGURES: [&str; 3] = ["slowest request, s", "failed requests", "lost elections"];
+pub const FIGURES: [&str; 4] = ["outage, s", "slowest request, s", "failed requests", "lost elections"];
 /// The start of the report's note that gives the number of rounds.
 pub const ROUNDS_NOTE: &str = "maxima and sums of";
 
@@ -62,7 +63,7 @@ impl Trial {
         for number in 1..=rounds {
             let round = boards.run_round();
             println!("{self} {number}: {round}");
-            let is_missed = round.requests.slowest > self.case.event.target() || round.lost_elections > 0;
+            let is_missed = round.requests.outage > self.case.event.target() || round.lost_elections > 0;
             if self.side == Side::Bramble && (is_missed || !round.requests.errors.is_empty()) {
                 boards.save_logs(&self.to_string());
             }
@@ -71,11 +72,12 @@ impl Trial {
     }
 
     /// The values of [`FIGURES`], if any round has ended.
-    fn figures(&self) -> Option<[f64; 3]> {
+    fn figures(&self) -> Option<[f64; 4]> {
+        let outage = self.rounds.iter().map(|round| round.requests.outage).max()?;
         let slowest = self.rounds.iter().map(|round| round.requests.slowest).max()?;
         let failed: usize = self.rounds.iter().map(|round| round.requests.errors.len()).sum();
         let lost: usize = self.rounds.iter().map(|round| round.lost_elections).sum();
-        Some([slowest.as_secs_f64(), failed as f64, lost as f64])
+        Some([outage.as_secs_f64(), slowest.as_secs_f64(), failed as f64, lost as f64])
     }
 }
 
@@ -127,7 +129,7 @@ fn report(trials: &[Trial], rounds: usize) -> Missed {
     let mut report = Report::new(NAME, "ext4 on a loop device for a bad card; otherwise shared by all members");
     for case in Case::all().filter(|case| trials.iter().any(|trial| trial.case == *case)) {
         let figures = Pair::from_fn(|side| trials.iter().find(|trial| trial.case == case && trial.side == side)?.figures());
-        let targets = [Some(case.event.target().as_secs_f64()), None, Some(0.0)];
+        let targets = [Some(case.event.target().as_secs_f64()), None, None, Some(0.0)];
         for (index, title) in FIGURES.iter().enumerate() {
             report.row(&format!("{case}: {title}"), figures.map(|all| all.map_or(f64::NAN, |all| all[index])), targets[index]);
         }

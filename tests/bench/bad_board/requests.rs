@@ -14,7 +14,10 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Most pauses begin with the event, so the first requests follow each other closely.
 const FIRST_INTERVALS: [Duration; 8] = [Duration::from_millis(40); 8];
 /// Bounds the threads and sockets. When so many requests wait, the oldest has already missed every target.
-const MAX_PENDING: usize = 32;
+const MAX_PENDING: usize = 64;
+/// The kinds of request, which take turns.
+const KINDS: usize = 4;
+const LARGE_OBJECT_BYTES: usize = 600_000;
 const OLD_OBJECTS: usize = 100;
 /// Each old object takes pages of its own in the store.
 const OLD_OBJECT_BYTES: usize = 4096;
@@ -27,6 +30,8 @@ pub struct Requests {
     pub slowest: Duration,
     /// The time from the start of the round to that of the slowest request.
     pub slowest_at: Duration,
+    /// The longest time from any request to the success of that one or of a later one of its kind.
+    pub outage: Duration,
     /// The error of each failed request.
     pub errors: Vec<String>,
 }
@@ -38,6 +43,17 @@ pub fn create_old_objects(api: &Api) {
         let metadata = json!({"name": format!("old-{number}"), "labels": {"number": number.to_string()}});
         api.create(CONFIG_MAPS, &json!({"metadata": metadata, "data": {"text": "x".repeat(OLD_OBJECT_BYTES)}})).unwrap();
     }
+}
+
+/// Creates `count` large Secrets at once, and returns the errors.
+pub fn burst(api: &Api, count: u64) -> Vec<String> {
+    let secret = json!({"metadata": {"generateName": "large-"}, "stringData": {"text": "x".repeat(LARGE_OBJECT_BYTES)}});
+    thread::scope(|scope| {
+        let threads: Vec<_> =
+            (0..count).map(|_| scope.spawn(|| api.create("/api/v1/namespaces/default/secrets", &secret))).collect();
+        let errors = threads.into_iter().filter_map(|thread| thread.join().unwrap().err());
+        errors.map(|response| format!("in a burst: {}", response.lines().last().unwrap_or_default())).collect()
+    })
 }
 
 /// Sends requests while `event` runs, and waits for their responses.
@@ -63,8 +79,16 @@ fn send_until(api: &Api, ended: &Receiver<()>) -> Requests {
             }
         }
         let mut requests = Requests { sent: threads.len(), ..Requests::default() };
-        for thread in threads {
-            let (sent, error, took) = thread.join().unwrap();
+        let outcomes: Vec<_> = threads.into_iter().map(|thread| thread.join().unwrap()).collect();
+        let mut next_success = [Instant::now(); KINDS];
+        for (number, (sent, error, took)) in outcomes.iter().enumerate().rev() {
+            let success = &mut next_success[number % KINDS];
+            if error.is_none() {
+                *success = (*sent + *took).min(*success);
+            }
+            requests.outage = requests.outage.max(*success - *sent);
+        }
+        for (sent, error, took) in outcomes {
             if took > requests.slowest {
                 requests.slowest = took;
                 requests.slowest_at = sent - started;
@@ -79,9 +103,9 @@ fn send_until(api: &Api, ended: &Receiver<()>) -> Requests {
 
 /// Sends a create, a get, an update or a consistent list, in turn.
 fn send(api: &Api, number: usize) -> Result<Value, String> {
-    let old = number / 4 % OLD_OBJECTS;
+    let old = number / KINDS % OLD_OBJECTS;
     let unique = UNIX_EPOCH.elapsed().unwrap().as_nanos().to_string();
-    match number % 4 {
+    match number % KINDS {
         0 => api.create(CONFIG_MAPS, &json!({"metadata": {"name": format!("new-{unique}")}})),
         1 => api.get(&format!("{CONFIG_MAPS}/old-{}", (old + OLD_OBJECTS / 2) % OLD_OBJECTS)),
         2 => api.patch(&format!("{CONFIG_MAPS}/old-{old}"), &json!({"data": {"time": unique}})),

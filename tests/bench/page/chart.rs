@@ -20,8 +20,8 @@ const BAR_HEIGHT: i32 = 20;
 const BAR_START: i32 = 270;
 const LONGEST_BAR: f64 = 300.0;
 
-const BRAMBLE_COLOUR: RGBColor = RGBColor(0x0b, 0x7a, 0x4b);
-const OTHER_COLOUR: RGBColor = RGBColor(0x9c, 0xa3, 0xaf);
+pub const BRAMBLE_COLOUR: RGBColor = RGBColor(0x0b, 0x7a, 0x4b);
+pub const OTHER_COLOUR: RGBColor = RGBColor(0x9c, 0xa3, 0xaf);
 
 /// Writes the chart. It omits the bars that were not measured.
 pub fn draw(path: &Path, samples: &Samples) -> Result<(), Box<dyn Error>> {

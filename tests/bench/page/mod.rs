@@ -5,6 +5,7 @@
 
 mod chart;
 mod reports;
+mod sweep;
 mod tables;
 
 use std::collections::BTreeMap;
@@ -98,6 +99,7 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "wear" => tables::wear(measured),
         "k3s-switch" => tables::k3s_switch(&measured.k3s_switch),
         "bad-board" => reports::bad_board(),
+        "bad-board-sweep" => sweep::block(),
         _ => reports::table(name),
     }
 }

@@ -119,7 +119,7 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
     ),
 ];
 
-/// The block of the `bad-board` benchmark, which has three rows of the report in each of its own.
+/// The block of the `bad-board` benchmark, which has four rows of the report in each of its own.
 pub fn bad_board() -> Option<String> {
     let report = read(bad_board::NAME)?;
     let mut rows = Vec::new();
@@ -131,19 +131,28 @@ pub fn bad_board() -> Option<String> {
         }
         rows.push(row);
     }
-    let header =
-        ["", "Slowest request, s: Bramble", "etcd", "Failed requests: Bramble", "etcd", "Lost elections: Bramble", "etcd"];
+    let header = [
+        "",
+        "Outage, s: Bramble",
+        "etcd",
+        "Slowest request, s: Bramble",
+        "etcd",
+        "Failed requests: Bramble",
+        "etcd",
+        "Lost elections: Bramble",
+        "etcd",
+    ];
     let rounds = report.lines().find(|line| line.starts_with(bad_board::ROUNDS_NOTE))?;
     Some(format!("{}\n{}", markdown(&header, 1, &rows), provenance_with(bad_board::NAME, &machine(&report), rounds)?))
 }
 
 /// The fields at the start of a report.
-fn machine(report: &str) -> BTreeMap<String, String> {
+pub fn machine(report: &str) -> BTreeMap<String, String> {
     let fields = report.lines().map_while(|line| line.split_once(": "));
     fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-fn read(benchmark: &str) -> Option<String> {
+pub fn read(benchmark: &str) -> Option<String> {
     std::fs::read_to_string(results::latest(&format!("{benchmark}.txt"))).ok()
 }
 

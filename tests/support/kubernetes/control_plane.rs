@@ -190,9 +190,9 @@ impl ControlPlane {
         self.wait_for_leader(lease);
     }
 
-    /// Restarts those stand-ins of [`ControlPlane::start_election`] that have lost their election, with the default timings.
+    /// Restarts those stand-ins of [`ControlPlane::start_election`] that have lost their election, with `flags`.
     /// Returns their number.
-    pub fn restart_lost_elections(&mut self, leases: &[&str]) -> usize {
+    pub fn restart_lost_elections(&mut self, leases: &[&str], flags: &[String]) -> usize {
         let mut lost = self.exited();
         lost.retain(|name| leases.contains(name));
         self.components.retain(|component| !lost.contains(&component.name));
@@ -202,7 +202,7 @@ impl ControlPlane {
             until_within("the release of a Lease", DEADLINE, POLL_INTERVAL, || {
                 self.api().patch(&format!("{LEASES}/{lease}"), &release).ok()
             });
-            self.start_election(lease, &[]);
+            self.start_election(lease, flags);
         }
         lost.len()
     }
