@@ -5,17 +5,19 @@
 //! | [`args`] | Arguments and help |
 //! | [`get`], [`history`], [`diff`] | Those commands, and `watch`; `ls` and `top` are in this file |
 //! | [`deleted`], [`undo`] | List the objects that have vanished; bring them back |
-//! | [`past`], [`moment`] | Merge the server's key history with the backups; open the state that `--at` names |
+//! | [`past`] | Merge the server's key history with the backups; open the state that `--at` names |
 //! | [`lifecycle`] | Facts about how Kubernetes and Helm create and delete objects |
 //! | [`namespace`] | `export`: collect and order the objects of a namespace |
 //! | [`source`], [`server`], [`replay`] | Read keys and their history from a server or a backup |
 //! | [`changes`] | Sum the writes of each object, or compare two stores |
 //! | [`names`], [`lookup`] | Map kubectl's names to keys |
 //! | [`schema`], [`decode`], [`render`] | Decode a value by the Kubernetes schemas, and print it as JSON or YAML |
+//! | [`api_server`], [`keyring`] | Find the API server's encryption keys; decrypt |
 //! | [`object`] | Decode a value without the schemas |
 //! | [`contents`], [`fields`] | Hide Secrets; list and compare fields |
 //! | [`export`] | Prepare an object for `kubectl apply` |
 
+mod api_server;
 mod args;
 mod changes;
 mod contents;
@@ -26,9 +28,9 @@ mod export;
 mod fields;
 mod get;
 mod history;
+mod keyring;
 mod lifecycle;
 mod lookup;
-mod moment;
 mod names;
 mod namespace;
 mod object;
@@ -134,7 +136,7 @@ impl View {
     /// Opens the saved state or the server that the flags name.
     fn open_source(&self, line: &CommandLine) -> Result<Source, Exit> {
         if let Some(at) = self.selection.at {
-            return moment::open(self, at, line);
+            return past::open(self, at, line);
         }
         match self.is_saved() {
             true => Source::of_backup(&Named::new(self.backup.as_deref(), self.selection.clone(), line)?, self.identities()?),

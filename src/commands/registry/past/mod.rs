@@ -6,9 +6,11 @@
 //! | [`versions`] | Merge the writes of each object |
 //! | [`values`] | Keep their values |
 //! | [`clock`] | Date revisions |
+//! | [`moment`] | Open the state that `--at` names |
 
 mod backups;
 mod clock;
+mod moment;
 mod values;
 mod versions;
 
@@ -30,6 +32,7 @@ use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
 pub use backups::Backups;
 pub use clock::Clock;
+pub use moment::open;
 use values::Values;
 use versions::Successor;
 pub use versions::{Generation, Version, Versions};

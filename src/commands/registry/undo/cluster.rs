@@ -4,9 +4,9 @@ use serde_json::Value;
 
 use super::super::decode::{Undecodable, decode};
 use super::super::fields::text;
+use super::super::keyring::Keyring;
 use super::super::names::Name;
 use super::super::past::{Past, Version};
-use super::keyring::Keyring;
 
 /// The facts on which an undo decides.
 pub struct Cluster<'v> {

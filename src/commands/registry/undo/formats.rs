@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::super::decode::{decode, encryption_provider};
 use super::super::fields::{items, text};
+use super::super::keyring::IDENTITY;
 use super::super::names::{DEFINITIONS, Name};
 use super::cluster::Cluster;
-use super::keyring::IDENTITY;
 
 /// The formats of the existing objects, which the API server evidently reads. Each resource is surveyed on first use.
 #[derive(Default)]

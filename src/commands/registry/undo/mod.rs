@@ -3,7 +3,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`args`] | Arguments and help |
-//! | [`api_server`], [`keyring`], [`cluster`] | Find the encryption keys; decrypt; decode the known objects |
+//! | [`cluster`] | Decode the known objects |
 //! | [`deletions`], [`mistakes`] | Find each deletion and its cause; group them |
 //! | [`admission`], [`formats`], [`addresses`] | Decide whether one object can return |
 //! | [`mod@plan`], [`order`] | Decide what to write, and when |
@@ -14,12 +14,10 @@
 
 mod addresses;
 mod admission;
-mod api_server;
 mod args;
 mod cluster;
 mod deletions;
 mod formats;
-mod keyring;
 mod mistakes;
 mod order;
 mod plan;
@@ -34,6 +32,7 @@ use bramble_core::go::format_bytes;
 use bramble_core::host::system_time;
 use bramble_core::pb::etcdserverpb::StatusRequest;
 
+use super::api_server;
 use super::names::{NAMESPACES, Name, enumerate};
 use super::past::{Backups, DEFAULT_SPAN, Past, Relation};
 use super::server::Server;

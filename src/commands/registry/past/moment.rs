@@ -3,11 +3,11 @@
 use bramble_core::backup::{Answer, At, Keyspace, format_time};
 use bramble_core::host::system_time;
 
-use super::View;
-use super::names::{self, Name};
-use super::past::{Backups, Clock};
-use super::replay::Until;
-use super::source::{Keys, Source};
+use super::super::View;
+use super::super::names::{self, Name};
+use super::super::replay::Until;
+use super::super::source::{Keys, Source};
+use super::{Backups, Clock};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::saved_state::{Named, print_warnings};
 use crate::terminal::Exit;

@@ -10,8 +10,8 @@ use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use salsa20::XSalsa20;
 use serde_json::{Map, Value};
 
-use super::super::fields::{items, text};
-use super::super::names;
+use super::fields::{items, text};
+use super::names;
 
 /// The provider that stores values without encryption.
 pub const IDENTITY: &str = "identity";
