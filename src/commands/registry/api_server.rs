@@ -23,7 +23,9 @@ pub fn keyring(endpoints: &[String]) -> Option<Keyring> {
         }
         None => file_of_k3s()?,
     };
-    Keyring::parse(&fs::read_to_string(file).ok()?)
+    let mut keyring = Keyring::parse(&fs::read_to_string(&file).ok()?)?;
+    keyring.is_generated = file.ends_with(ENCRYPTION_KEY);
+    Some(keyring)
 }
 
 /// The command line of `process`, if it is this store's kube-apiserver. A pod or another user may run one too.

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::View;
 use super::decode::{Undecodable, decode, hide_secret, is_protobuf};
 use super::fields::{Emit, compare};
 use super::names::Name;
@@ -102,11 +103,12 @@ fn may_be_secret(bytes: &[u8], problem: &Undecodable) -> bool {
 }
 
 /// Emits the fields that differ between two values of the object `name`. Either may be missing.
-pub fn difference(name: &Name, values: [Option<&[u8]>; 2], show_secrets: bool, emit: Emit<'_>) {
+pub fn difference(name: &Name, values: [Option<&[u8]>; 2], view: &View, emit: Emit<'_>) {
+    let values = values.map(|value| value.map(|bytes| view.plain(name, bytes)));
     if values[0] == values[1] {
         return;
     }
-    let [old, new] = values.map(|value| value.map(|bytes| Contents::read(name, bytes, show_secrets)));
+    let [old, new] = values.each_ref().map(|value| value.as_deref().map(|bytes| Contents::read(name, bytes, view.show_secrets)));
     let [old_object, mut new_object] = [&old, &new].map(|side| side.as_ref().and_then(Contents::comparable));
     if let (Some(Contents { decoded: Ok(before), .. }), Some(Contents { decoded: Ok(after), is_hidden: true, .. }), Some(shown)) =
         (&old, &new, &mut new_object)

@@ -23,7 +23,8 @@ const VALUE_BATCH: usize = 16;
 /// `registry diff FROM [TO]`: shows the changes after `FROM`, up to and including `TO`.
 pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
     let mut out = Output::new(line)?;
-    let view = args.view();
+    let mut view = args.view();
+    view.load_keyring(line);
     let with_values = args.values && out.format == Format::Simple;
     let (mut old, from) = open(Some(&args.from), &view, line)?;
     let mut new = None;
@@ -89,7 +90,7 @@ fn load_side(source: &mut Source, batch: &[(Name, Change)], side: usize) -> Resu
 }
 
 fn print_difference(name: &Name, values: [Option<&[u8]>; 2], view: &View, out: &mut Output) -> Result<(), Exit> {
-    difference(name, values, view.show_secrets, &mut |sign, field| out.escaped_line(format!("  {sign} {field}")));
+    difference(name, values, view, &mut |sign, field| out.escaped_line(format!("  {sign} {field}")));
     out.flush()
 }
 

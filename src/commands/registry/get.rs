@@ -29,7 +29,8 @@ pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
             "{key} not found: it was deleted at revision {deleted_at}; add --deleted to read its last retained revision, {last}"
         )));
     }
-    let contents = Contents::read(name, &kv.value, view.show_secrets);
+    let value = view.plain(name, &kv.value);
+    let contents = Contents::read(name, &value, view.show_secrets);
     if args.export || args.output.is_some() {
         print_manifest(args, &found, &contents, &mut out)?;
     } else if out.format == Format::Simple {

@@ -45,7 +45,7 @@ pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
         };
         timeline.add(kv.mod_revision, change, &detail);
         if kv.version > 0 {
-            difference(name, [previous.as_deref(), Some(&kv.value)], view.show_secrets, &mut |sign, field| {
+            difference(name, [previous.as_deref(), Some(&kv.value)], &view, &mut |sign, field| {
                 timeline.add(kv.mod_revision, if sign == '-' { "-" } else { "+" }, field);
             });
             previous = Some(kv.value);

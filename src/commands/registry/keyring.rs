@@ -10,15 +10,20 @@ use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use salsa20::XSalsa20;
 use serde_json::{Map, Value};
 
+use super::decode::decode;
 use super::fields::{items, text};
-use super::names;
+use super::names::{self, Name};
 
 /// The provider that stores values without encryption.
 pub const IDENTITY: &str = "identity";
 
 /// The rules of one configuration file. The default encrypts nothing.
 #[derive(Default)]
-pub struct Keyring(Vec<Rule>);
+pub struct Keyring {
+    rules: Vec<Rule>,
+    /// k3s writes the file, and refuses to start after an edit.
+    pub is_generated: bool,
+}
 
 struct Rule {
     /// Names such as `secrets`, and patterns such as `*.example.com`.
@@ -47,7 +52,7 @@ impl Keyring {
                 .flat_map(|(kind, settings)| keys(kind, settings))
                 .collect(),
         };
-        Some(Keyring(document["resources"].as_array()?.iter().map(rule).collect()))
+        Some(Keyring { rules: document["resources"].as_array()?.iter().map(rule).collect(), is_generated: false })
     }
 
     /// The providers with which the API server reads `resource` of the API `group`. It writes with the first.
@@ -56,13 +61,27 @@ impl Keyring {
             Some(rest) => rest == "*" || rest == group,
             None => names::built_in(pattern).unwrap_or(pattern) == resource,
         };
-        let rule = self.0.iter().find(|rule| rule.resources.iter().any(covers));
+        let rule = self.rules.iter().find(|rule| rule.resources.iter().any(covers));
         rule.map_or(vec![IDENTITY], |rule| rule.keys.iter().map(|key| key.provider.as_str()).collect())
+    }
+
+    /// The configured provider whose prefix `value` has.
+    pub fn provider_of(&self, value: &[u8]) -> Option<&str> {
+        let providers = self.rules.iter().flat_map(|rule| &rule.keys).map(|key| key.provider.as_str());
+        providers
+            .filter(|provider| value.starts_with(format!("k8s:enc:{provider}:").as_bytes()))
+            .max_by_key(|provider| provider.len())
+    }
+
+    /// The plain text of the object `name` below `prefix`, if `value` is encrypted with one of the keys.
+    pub fn open(&self, name: &Name, prefix: &str, value: &[u8]) -> Option<Vec<u8>> {
+        let is_object = |plain: &Vec<u8>| decode(plain).is_ok_and(|object| object["metadata"]["name"] == name.name);
+        self.decrypt(&name.key(prefix), value).into_iter().find(is_object)
     }
 
     /// Decrypts the `value` of the store's key `path` with each key that has the right name. Only aesgcm is authenticated here, so
     /// the caller must check that the result is the expected object.
-    pub fn decrypt(&self, path: &str, value: &[u8]) -> Vec<Vec<u8>> {
+    fn decrypt(&self, path: &str, value: &[u8]) -> Vec<Vec<u8>> {
         let open = |key: &Key| {
             let sealed = value.strip_prefix(format!("k8s:enc:{}:", key.provider).as_bytes())?;
             match (key.provider.split(':').next()?, key.secret.len()) {
@@ -74,7 +93,7 @@ impl Keyring {
                 _ => None,
             }
         };
-        self.0.iter().flat_map(|rule| &rule.keys).filter_map(open).collect()
+        self.rules.iter().flat_map(|rule| &rule.keys).filter_map(open).collect()
     }
 }
 
@@ -164,7 +183,7 @@ mod tests {
         for kind in ["aescbc", "aesgcm", "secretbox"] {
             for size in [0, 16, 24, 32, 33] {
                 let key = Key { provider: format!("{kind}:v1:a"), secret: vec![1; size] };
-                let keyring = Keyring(vec![Rule { resources: Vec::new(), keys: vec![key] }]);
+                let keyring = Keyring { rules: vec![Rule { resources: Vec::new(), keys: vec![key] }], is_generated: false };
                 for length in 0..100 {
                     let value = format!("k8s:enc:{kind}:v1:a:{}", "x".repeat(length));
                     assert!(keyring.decrypt("/a", value.as_bytes()).iter().all(|plain| !plain.starts_with(b"k8s")));

@@ -42,6 +42,7 @@ mod server;
 mod source;
 mod undo;
 
+use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,6 +59,7 @@ use crate::terminal::Exit;
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
 use contents::Contents;
+use keyring::Keyring;
 use names::Name;
 use replay::Until;
 use source::{Keys, Source};
@@ -94,6 +96,8 @@ struct View {
     identity_files: Vec<String>,
     /// Their keys, once read. A pipe can be read only once, and `diff` opens two backups.
     identities: OnceCell<Identities>,
+    /// The keys of this machine's API server, if Secrets are to be shown.
+    keyring: Option<Keyring>,
 }
 
 impl View {
@@ -105,11 +109,23 @@ impl View {
 
     /// Opens the store, and narrows the view to `resource`.
     fn open(&mut self, line: &CommandLine, resource: Option<&str>) -> Result<Source, Exit> {
+        self.load_keyring(line);
         let mut source = self.open_source(line)?;
         if let Some(resource) = resource {
             self.path = lookup::resource_path(&mut source, resource, &self.prefix)?;
         }
         Ok(source)
+    }
+
+    fn load_keyring(&mut self, line: &CommandLine) {
+        if self.show_secrets {
+            self.keyring = api_server::keyring(&line.list("endpoints"));
+        }
+    }
+
+    /// The value of the object `name`, decrypted if that is wanted and possible.
+    fn plain<'v>(&self, name: &Name, value: &'v [u8]) -> Cow<'v, [u8]> {
+        self.keyring.as_ref().and_then(|keyring| keyring.open(name, &self.prefix, value)).map_or(value.into(), Cow::Owned)
     }
 
     /// Whether the flags name a saved state instead of a server.

@@ -130,9 +130,10 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
 impl<'a> Exporter<'a> {
     /// Returns `None` for a shared object that needs no change, or that cannot return.
     fn manifest(&mut self, name: &'a Name, value: &[u8]) -> Result<Option<Value>, Exit> {
-        let contents = Contents::read(name, value, self.view.show_secrets);
+        let value = self.view.plain(name, value);
+        let contents = Contents::read(name, &value, self.view.show_secrets);
         let current = self.current(name)?;
-        let now = current.as_ref().and_then(|current| decode(&current.value).ok());
+        let now = current.as_ref().and_then(|current| decode(&self.view.plain(name, &current.value)).ok());
         let then = contents.object().unwrap_or_default();
         self.notes.extend(note(name, self.present.is_some(), current.is_some()));
         let is_lost = || now.as_ref().map_or(is_reclaimed(&then), |volume| is_reclaimed(volume) && is_released(volume));
@@ -215,7 +216,8 @@ impl Inventory {
         if [DEFINITIONS, VOLUMES].contains(&name.resource.as_str()) {
             self.objects.insert(name, write.handle(revision));
         } else if name.belongs_to(&view.namespace) {
-            let contents = Contents::read(&name, &write.kv.value, view.show_secrets);
+            let value = view.plain(&name, &write.kv.value);
+            let contents = Contents::read(&name, &value, view.show_secrets);
             check_is_shown(&contents)?;
             match decoded(&name, &contents) {
                 Err(exit) => self.problems.push(exit.text),
@@ -250,7 +252,9 @@ impl Inventory {
         print_warnings(&self.problems);
         match self.problems.len() {
             0 => Ok(()),
-            count => Err(Exit::error(format!("the export lacks {count} objects. `bramble undo` brings encrypted ones back"))),
+            count => Err(Exit::error(format!(
+                "the export lacks {count} objects. Encrypted ones need --show-secrets beside an API server, or `bramble undo`"
+            ))),
         }
     }
 }

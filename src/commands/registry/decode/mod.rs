@@ -94,9 +94,13 @@ fn default_claim_phase(object: &mut Value) {
 }
 
 /// Returns the provider, its version and the key name of an encrypted value, such as `aescbc:v1:key1`.
+///
+/// A name may have colons, so only the API server's configuration tells for certain where it ends. k3s ends its names with a time.
 pub fn encryption_provider(value: &[u8]) -> Option<String> {
-    let parts = value.strip_prefix(ENCRYPTED)?.splitn(4, |byte| *byte == b':').take(3);
-    Some(parts.map(String::from_utf8_lossy).collect::<Vec<_>>().join(":"))
+    let parts = Vec::from_iter(value.strip_prefix(ENCRYPTED)?.splitn(7, |byte| *byte == b':'));
+    let joined = |count| Some(String::from_utf8_lossy(&parts.get(..count)?.join(&b':')).into_owned());
+    let ends_with_time = |name: &String| name.match_indices('-').any(|(at, _)| name[at + 1..].parse::<jiff::Timestamp>().is_ok());
+    [6, 5].into_iter().filter_map(joined).find(ends_with_time).or_else(|| joined(parts.len().min(3)))
 }
 
 /// Returns whether a stored value is protobuf. In other encodings, `#7` is an ordinary name.

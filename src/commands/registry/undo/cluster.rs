@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::super::decode::{Undecodable, decode};
+use super::super::decode::decode;
 use super::super::fields::text;
 use super::super::keyring::Keyring;
 use super::super::names::Name;
@@ -23,14 +23,8 @@ impl Cluster<'_> {
     /// The object that `put` has written. It is null if it cannot be decoded or decrypted.
     pub fn object(&self, name: &Name, put: &Version) -> Value {
         let bytes = self.bytes(put);
-        match (decode(&bytes), &self.keyring) {
-            (Err(Undecodable::Encrypted(_)), Some(keyring)) => {
-                let candidates = keyring.decrypt(&name.key(&self.past.view.prefix), &bytes);
-                let mut objects = candidates.iter().filter_map(|plain| decode(plain).ok());
-                objects.find(|object| object["metadata"]["name"] == name.name).unwrap_or_default()
-            }
-            (decoded, _) => decoded.unwrap_or_default(),
-        }
+        let plain = self.keyring.as_ref().and_then(|keyring| keyring.open(name, &self.past.view.prefix, &bytes));
+        decode(&plain.unwrap_or(bytes)).unwrap_or_default()
     }
 
     pub fn exists(&self, name: &Name) -> bool {

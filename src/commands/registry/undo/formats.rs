@@ -20,12 +20,12 @@ pub struct Formats {
 impl Formats {
     /// Checks the stored `bytes`, whose decoded `object` may be null. The error is the reason to leave it out.
     pub fn check(&mut self, cluster: &Cluster<'_>, name: &Name, bytes: &[u8], object: &Value) -> Result<(), String> {
-        self.check_key(cluster, name, &provider(bytes), object)?;
+        self.check_key(cluster, name, &provider(cluster, bytes), object)?;
         if object.is_null() {
             // These have neither versions nor addresses to check.
             let is_plain_data = matches!(name.resource.as_str(), "secrets" | "configmaps");
             return match decode(bytes) {
-                Err(problem) if !is_plain_data || provider(bytes) == IDENTITY => Err(problem.to_string()),
+                Err(problem) if !is_plain_data || provider(cluster, bytes) == IDENTITY => Err(problem.to_string()),
                 _ => Ok(()),
             };
         }
@@ -45,7 +45,7 @@ impl Formats {
 
     fn check_key(&mut self, cluster: &Cluster<'_>, name: &Name, own: &str, object: &Value) -> Result<(), String> {
         let in_use = self.providers.entry(name.resource.clone()).or_insert_with(|| {
-            cluster.past.versions.existing(&name.resource).map(|(_, put)| provider(&cluster.bytes(put))).collect()
+            cluster.past.versions.existing(&name.resource).map(|(_, put)| provider(cluster, &cluster.bytes(put))).collect()
         });
         let group = text(&object["apiVersion"]).split_once('/').map_or("", |(group, _)| group);
         let configured = cluster.keyring.as_ref().map(|keyring| keyring.providers(&name.resource, group));
@@ -60,14 +60,18 @@ impl Formats {
         match configured {
             _ if is_usable => Ok(()),
             _ if own == IDENTITY => Err("the API server may now read only encrypted values".to_owned()),
+            Some(_) if cluster.keyring.as_ref().is_some_and(|keyring| keyring.is_generated) => {
+                Err(format!("the key {own} has been retired"))
+            }
             Some(_) => Err(format!("the key {own} has been retired. Make it the API server's first key again, and repeat this")),
             None => Err(format!("the key {own} may have been retired. To check it, run this with sudo beside an API server")),
         }
     }
 }
 
-fn provider(value: &[u8]) -> String {
-    encryption_provider(value).unwrap_or_else(|| IDENTITY.to_owned())
+fn provider(cluster: &Cluster<'_>, value: &[u8]) -> String {
+    let configured = cluster.keyring.as_ref().and_then(|keyring| keyring.provider_of(value));
+    configured.map(str::to_owned).or_else(|| encryption_provider(value)).unwrap_or_else(|| IDENTITY.to_owned())
 }
 
 /// The types of the objects that a CustomResourceDefinition can decode.
