@@ -37,6 +37,7 @@ pub(super) enum Subcommand {
 /// One side of `registry diff`.
 pub(super) enum Point {
     Revision(i64),
+    Time(At),
     Backup(String),
 }
 
@@ -133,13 +134,13 @@ subcommands! {
         pub object: Vec<String>,
     }
 
-    /// List the objects that changed between two revisions or backups.
+    /// List the objects that changed between two moments or backups.
     #[argh(subcommand, name = "diff", example = "{command_name} 4711\n{command_name} monday.db tuesday.db --values")]
     struct Diff {
-        /// the revision or backup file to compare from; its own changes are excluded
+        /// the revision, time (14:30), age (10m) or backup file to compare from; its own changes are excluded
         #[argh(positional, from_str_fn(point))]
         pub from: Point,
-        /// the revision or backup file to compare to (default: the latest revision)
+        /// the revision, time (14:30), age (10m) or backup file to compare to (default: the latest revision)
         #[argh(positional, from_str_fn(point))]
         pub to: Option<Point>,
         /// also print the fields that changed in each object
@@ -197,7 +198,7 @@ fn point(text: &str) -> Result<Point, String> {
         (Ok(revision), _) => Ok(Point::Revision(revision)),
         // Any other failure, such as a denied permission, is reported when the file is opened.
         (Err(why), path) if !Destination::is_url(text) && matches!(path.try_exists(), Ok(false)) => {
-            Err(format!("{why}, and no file has this name"))
+            text.parse().map(Point::Time).map_err(|_| format!("{why}, and no file has this name"))
         }
         (Err(_), _) => Ok(Point::Backup(text.to_owned())),
     }

@@ -10,7 +10,7 @@ use super::args::Deleted;
 use super::decode::decode;
 use super::lifecycle::is_terminating;
 use super::names::{DEFINITIONS, NAMESPACES, Name};
-use super::past::{Backups, DEFAULT_SPAN, Generation, Past, Relation};
+use super::past::{Backups, DEFAULT_SPAN, Generation, Past, Relation, Scope};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::output::Output;
@@ -24,7 +24,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
         return Err(Exit::bad_args("registry deleted takes --since instead of --at"));
     }
     let since = args.since.unwrap_or(At::Time(system_time() - DEFAULT_SPAN));
-    let mut past = Past::new(&view, has_contents)?;
+    let mut past = Past::new(&view, Scope::Objects(has_contents))?;
     let mut server = view.present(line)?;
     if let Some(server) = &mut server {
         past.read_server(server)?;
@@ -33,7 +33,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     let mut new_cluster = None;
     let read = Backups::list(&view, line).and_then(|backups| {
         if past.read_backups(&backups, Some(since), server.as_mut())? == Relation::OtherStore {
-            let mut saved = Past::new(&view, has_contents)?;
+            let mut saved = Past::new(&view, Scope::Objects(has_contents))?;
             saved.read_backups(&backups, Some(since), None)?;
             new_cluster = Some(std::mem::replace(&mut past, saved).versions);
         }
@@ -41,7 +41,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     });
     view.tolerate_missing_backups(read)?;
 
-    let after = past.clock.last_before(since);
+    let after = past.announce(since);
     let present = new_cluster.as_ref().unwrap_or(&past.versions);
     let mut vanished = BTreeMap::new();
     for name in past.versions.names().filter(|name| view.namespace.is_empty() || name.belongs_to(&view.namespace)) {
@@ -56,7 +56,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     past.values.check()?;
     print_warnings(&past.describe_unseen(after));
     if vanished.is_empty() {
-        eprintln_lossy!("No known object has vanished since {since}.");
+        eprintln_lossy!("No known object has vanished since then.");
     }
     let mut listing = Listing::new(&["gone by", "name", "restore at"]);
     for ((Reverse(gone_by), name), intact_at) in vanished {

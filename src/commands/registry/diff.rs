@@ -1,20 +1,20 @@
 //! `registry diff` and `registry watch`: the objects that change, and their changed fields.
 
-use bramble_core::backup::Selection;
+use bramble_core::backup::{At, Selection};
 use bramble_core::go::format_bytes;
 use bytes::Bytes;
 
-use super::View;
 use super::args::{Diff, Point, Watch};
 use super::changes::{Change, Changes, compare_states, sum_writes};
 use super::contents::difference;
 use super::names::Name;
 use super::replay::Until;
 use super::source::{Keys, Source, check_not_future};
+use super::{View, past};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
-use crate::frontend::saved_state::Named;
+use crate::frontend::saved_state::{Named, print_warnings};
 use crate::terminal::Exit;
 
 /// The number of objects whose values are read at once. Each value can take a megabyte.
@@ -28,14 +28,22 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
     let with_values = args.values && out.format == Format::Simple;
     let (mut old, from) = open(Some(&args.from), &view, line)?;
     let mut new = None;
-    let changes = if let (Point::Revision(_), None | Some(Point::Revision(_))) = (&args.from, &args.to) {
-        let current = old.revision(&view.path)?;
-        let to = if let Some(Point::Revision(to)) = args.to { to } else { current };
-        check_not_future(to, current)?;
-        sum_writes(&mut old, &view, from, to, with_values)?
-    } else {
-        let (source, to) = open(args.to.as_ref(), &view, line)?;
-        compare_states([(&mut old, from), (new.insert(source), to)], &view)?
+    let changes = match (&args.from, &args.to) {
+        (Point::Revision(_), None | Some(Point::Revision(_))) if from > 0 => {
+            let current = old.revision(&view.path)?;
+            let to = if let Some(Point::Revision(to)) = args.to { to } else { current };
+            check_not_future(to, current)?;
+            sum_writes(&mut old, &view, from, to, with_values)?
+        }
+        _ => match open(args.to.as_ref(), &view, line)? {
+            (mut source @ Source::Server(_), to) if old.server().is_some() => {
+                let from = if from > 0 { from } else { old.revision(&view.path)? };
+                let current = source.revision(&view.path)?;
+                check_not_future(to, current)?;
+                sum_writes(&mut old, &view, from, if to > 0 { to } else { current }, with_values)?
+            }
+            (source, to) => compare_states([(&mut old, from), (new.insert(source), to)], &view)?,
+        },
     };
     if with_values { print_values(changes, old, new, &view, &mut out) } else { print_summary(changes, &mut out) }
 }
@@ -46,8 +54,19 @@ fn open(point: Option<&Point>, view: &View, line: &CommandLine) -> Result<(Sourc
         Some(Point::Backup(place)) => {
             (Source::of_backup(&Named::new(Some(place), Selection::default(), line)?, view.identities()?)?, 0)
         }
-        // To a range request, 0 would mean the latest revision. Revision 1 is the empty store.
-        Some(Point::Revision(revision)) => (view.open_source(line)?, (*revision).max(1)),
+        Some(Point::Time(at)) => (past::open(view, *at, line)?, 0),
+        Some(Point::Revision(revision)) => {
+            let mut source = view.open_source(line)?;
+            // To a range request, 0 would mean the latest revision. Revision 1 is the empty store.
+            let revision = (*revision).max(1);
+            if revision < source.revision(&view.path)? && source.is_compacted(&view.path, revision + 1)? {
+                match past::open(view, At::Revision(revision), line) {
+                    Ok(saved) => return Ok((saved, 0)),
+                    Err(exit) => print_warnings(&[exit.text]),
+                }
+            }
+            (source, revision)
+        }
         None => (view.open_source(line)?, 0),
     })
 }

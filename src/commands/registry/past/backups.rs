@@ -14,6 +14,7 @@ use crate::terminal::Exit;
 pub struct Backups {
     pub named: Named,
     pub timeline: Timeline,
+    lacks_identity: bool,
 }
 
 impl Backups {
@@ -26,16 +27,20 @@ impl Backups {
             ));
         };
         let timeline = Timeline::list(destination, named.selection.member.as_deref(), view.identities()?)?;
-        Ok(Backups { named, timeline })
+        let lacks_identity = view.identity_files.is_empty() && timeline.chains.iter().any(|chain| chain.full.is_encrypted);
+        Ok(Backups { named, timeline, lacks_identity })
     }
 
     /// The chains of all members of the running cluster.
     pub fn course(&self) -> Result<Course<'_>, Exit> {
-        let Backups { named, timeline } = self;
+        let Backups { named, timeline, .. } = self;
         let now = Selection { at: Some(At::Time(system_time() + Duration::from_secs(2))), ..named.selection.clone() };
         let running =
             timeline.choose_or_refuse(&named.selection, &named.asker).or_else(|_| timeline.choose_or_refuse(&now, &named.asker));
-        let running = running.map_err(|fault| Exit::error(format!("cannot read {}: {fault}", timeline.destination)))?;
+        // Without the key, the headers that tell which backups belong together are unreadable too.
+        let hint = if self.lacks_identity { "they are encrypted, so add --identity FILE. Without it, " } else { "" };
+        let running = running
+            .map_err(|fault| Exit::error(format!("cannot read the backups in {}: {hint}{fault}", timeline.destination)))?;
         Ok(Course::to(&running, &named.selection, &timeline.kinship()))
     }
 

@@ -1,9 +1,10 @@
 //! Dates revisions. The store records no times, but the names of backups do, and so do the Leases of the control plane.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bramble_core::backup::At;
+use bramble_core::backup::{At, Chronology};
+use bramble_core::host::system_time;
 
 use super::super::decode::decode;
 use super::super::fields::time;
@@ -38,13 +39,20 @@ impl Clock {
         self.0.range(revision..).next().map(|(_, time)| *time)
     }
 
-    /// The last revision that is known to precede `at`, or 0.
+    /// The last revision that is known to precede `at`, or 0. Every command resolves its moment here, by the rule of a restore.
     pub fn last_before(&self, at: At) -> i64 {
-        match at {
-            At::Revision(revision) => revision,
-            // A board can boot with an old time, so a date counts only if no earlier revision has a later one.
-            At::Time(limit) => self.0.iter().take_while(|(_, time)| **time <= limit).last().map_or(0, |(revision, _)| *revision),
+        let limit = match at {
+            At::Revision(revision) => return revision,
+            At::Time(limit) => limit,
+        };
+        let mut chronology = Chronology::new(limit.max(system_time()));
+        let mut last = 0;
+        for (revision, time) in self.0.iter().take_while(|(_, time)| **time <= limit) {
+            if chronology.admit(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()) {
+                last = *revision;
+            }
         }
+        last
     }
 
     /// The highest revision that the store may have had by `at`.

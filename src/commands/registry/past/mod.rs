@@ -24,7 +24,7 @@ use bramble_core::host::system_time;
 use super::View;
 use super::decode::decode;
 use super::fields::text;
-use super::names::{NAMESPACES, Name, system_namespace};
+use super::names::{self, NAMESPACES, Name, system_namespace};
 use super::replay::Until;
 use super::source::{Keys, Source, Write};
 use crate::frontend::saved_state::print_warnings;
@@ -46,14 +46,22 @@ pub struct Past<'v> {
     pub versions: Versions,
     pub values: Values,
     pub clock: Clock,
-    /// Selects the objects whose values are needed. The others get empty ones.
-    needs_value: fn(&Name) -> bool,
+    scope: Scope,
     /// The revision up to which the server has been read, or 0.
     server_revision: i64,
     /// The UID of the [`system_namespace`] in the first source that has it.
     cluster_uid: Option<String>,
     /// Two sources disagree about that, or about a write.
     has_conflict: bool,
+}
+
+/// The part of the past that a command keeps.
+#[derive(Clone, Copy)]
+pub enum Scope {
+    /// Only the dates and the known revisions, as far as this moment. That takes no memory for the objects.
+    DatesUpTo(At),
+    /// All objects. The function selects those whose values are needed, and the others get empty ones.
+    Objects(fn(&Name) -> bool),
 }
 
 /// Whether backups belong to the server's store.
@@ -64,13 +72,13 @@ pub enum Relation {
 }
 
 impl<'v> Past<'v> {
-    pub fn new(view: &'v View, needs_value: fn(&Name) -> bool) -> Result<Past<'v>, Exit> {
+    pub fn new(view: &'v View, scope: Scope) -> Result<Past<'v>, Exit> {
         Ok(Past {
             view,
             versions: Versions::default(),
             values: Values::new()?,
             clock: Clock::default(),
-            needs_value,
+            scope,
             server_revision: 0,
             cluster_uid: None,
             has_conflict: false,
@@ -79,7 +87,10 @@ impl<'v> Past<'v> {
 
     /// Adds the server's key history, or its writes since the last call.
     pub fn read_server(&mut self, server: &mut Source) -> Result<(), Exit> {
-        let keys = Keys::under(&self.view.path).of_large_values();
+        let keys = match self.scope {
+            Scope::DatesUpTo(_) => Keys::under(&format!("{}kube-system/", names::path("leases", &self.view.prefix))),
+            Scope::Objects(_) => Keys::under(&self.view.path).of_large_values(),
+        };
         let known = self.server_revision;
         let last = server.revision(&self.view.path)?;
         if last < known {
@@ -96,7 +107,9 @@ impl<'v> Past<'v> {
             server.history(&keys, last, &mut |write| self.add_write(&write))?
         };
         self.versions.end_pass(&[first..=last]);
-        self.clock.add(last, system_time());
+        if self.clock.date(last).is_none() {
+            self.clock.add(last, system_time());
+        }
         self.server_revision = last;
         Ok(())
     }
@@ -115,6 +128,19 @@ impl<'v> Past<'v> {
             self.values.truncate(end);
         }
         result
+    }
+
+    /// Prints the revision that stands for `since`, and returns it.
+    pub fn announce(&self, since: At) -> i64 {
+        let revision = self.clock.last_before(since);
+        eprintln_lossy!("Using the changes since {}", self.describe(revision.max(self.versions.start())));
+        revision
+    }
+
+    /// A revision and its date, as in `revision 7, written by 2027-01-15T08:00:00Z`.
+    pub fn describe(&self, revision: i64) -> String {
+        let date = self.clock.date(revision).map(|date| format!(", written by {}", format_time(date)));
+        format!("revision {revision}{}", date.unwrap_or_default())
     }
 
     /// One clause for each span after revision `after` of which nothing is known.
@@ -146,7 +172,17 @@ impl<'v> Past<'v> {
         let course = backups.course()?;
         let after = since.map_or(0, |since| backups.revision_before(&course, since));
         let mut has_read_one = false;
-        for chain in course.chains.iter().filter(|chain| chain.highest_revision() >= after) {
+        let chains = Vec::from_iter(course.chains.iter().filter(|chain| chain.highest_revision() >= after));
+        if let Scope::Objects(_) = self.scope {
+            // The chains of other members, and further full backups, mostly repeat the same values.
+            let own = || chains.iter().filter(|chain| chain.full.member == chains[0].full.member);
+            let full = own().map(|chain| chain.full.bytes).max().unwrap_or(0);
+            self.values.check_space(full + own().map(|chain| chain.log_bytes()).sum::<u64>())?;
+        }
+        for chain in chains {
+            if has_read_one && matches!(self.scope, Scope::DatesUpTo(at) if self.clock.highest_by(at) <= self.versions.end()) {
+                break;
+            }
             // Even a backup that adds nothing shows whether it is of this store.
             if has_read_one && self.versions.covers(chain.full.revision.max(after), chain.highest_revision()) {
                 continue;
@@ -178,7 +214,8 @@ impl<'v> Past<'v> {
         self.versions.end_pass(&scanned.spans);
         for state in chain.states() {
             if let Some(time) = state.time {
-                self.clock.add(state.revision, time);
+                // The time in a full backup's name is rounded down.
+                self.clock.add(state.revision, time + Duration::from_secs((state.piece == 0).into()));
             }
         }
         Ok(())
@@ -191,6 +228,7 @@ impl<'v> Past<'v> {
     fn add(&mut self, key: &[u8], revision: i64, created: i64, value: &[u8], successor: Successor) -> Result<(), Fault> {
         let Some(name) = Name::parse(key, &self.view.prefix) else { return Ok(()) };
         self.clock.add_write(&name, revision, value);
+        let Scope::Objects(needs_value) = self.scope else { return Ok(()) };
         // Several keys can have the same name, but Kubernetes reads only one of them.
         if name.is_ephemeral() || name.key(&self.view.prefix).as_bytes() != key {
             return Ok(());
@@ -202,7 +240,7 @@ impl<'v> Past<'v> {
             let uid = text(&namespace["metadata"]["uid"]);
             self.has_conflict |= self.cluster_uid.get_or_insert_with(|| uid.to_owned()) != uid;
         }
-        let value = if (self.needs_value)(&name) { value } else { &[] };
+        let value = if needs_value(&name) { value } else { &[] };
         let slot = match self.versions.written_at(&name, revision) {
             Some(known) => {
                 self.has_conflict |= known.value.checksum != crc32c(value);

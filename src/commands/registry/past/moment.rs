@@ -1,13 +1,14 @@
-//! Opens the state that `--at` names. Besides the saved states, the key history of the server and of each full backup can have it.
+//! Opens the state that `--at` names.
+//!
+//! A [`Past`] resolves the moment to a revision. The state is then streamed from the source that has that revision, because an
+//! index of all objects would not fit a small board's memory.
 
-use bramble_core::backup::{Answer, At, Keyspace, format_time};
-use bramble_core::host::system_time;
+use bramble_core::backup::{self, Answer, At, Choice, Keyspace, Selection, format_time};
+use bramble_core::escape;
 
 use super::super::View;
-use super::super::names::{self, Name};
-use super::super::replay::Until;
-use super::super::source::{Keys, Source};
-use super::{Backups, Clock};
+use super::super::source::Source;
+use super::{Backups, Past, Scope};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::saved_state::{Named, print_warnings};
 use crate::terminal::Exit;
@@ -15,80 +16,104 @@ use crate::terminal::progress::with_progress;
 
 pub fn open(view: &View, at: At, line: &CommandLine) -> Result<Source, Exit> {
     if !view.names_backups()
-        && let Some(server) = on_server(view, at, line)
+        && let Some(server) = tolerate(on_server(view, at, line), "the server's key history")
     {
         return Ok(server);
     }
-    // The timeline reports any error below, and warns if it misses a time.
-    if let At::Revision(revision) = at
-        && let Ok(backups) = Backups::list(view, line)
-        && !is_saved(view, &backups, revision)
+    let mut named = Named::new(view.backup.as_deref(), Selection { at: Some(at), ..view.selection.clone() }, line)?;
+    if !matches!(named.source, backup::Source::Scheduled(_)) {
+        return Source::of_backup(&named, view.identities()?);
+    }
+    let backups = Backups::list(view, line)?;
+    let choose = |at| backups.timeline.choose(&Selection { at: Some(at), ..view.selection.clone() }, &backups.named.asker);
+    if let (At::Time(_), Answer::Chosen(saved)) = (at, choose(at))
+        && let Some(revision) = tolerate(refine(view, &backups, at, &saved), "the key history in the backups")
     {
-        let names_only_place = view.backup.is_some() && view.selection.member.is_none() && view.selection.history.is_none();
-        if let Some(backup) = in_next_backup(view, &backups, revision) {
-            return Ok(backup);
-        }
-        if names_only_place && let Some(server) = on_server(view, at, line) {
-            return Ok(server);
-        }
+        named.selection.at = Some(At::Revision(revision));
     }
-    Source::of_backup(&Named::new(view.backup.as_deref(), view.selection.clone(), line)?, view.identities()?)
-}
-
-/// Whether a backup or its log has exactly `revision`. Warns if nothing records what followed.
-fn is_saved(view: &View, backups: &Backups, revision: i64) -> bool {
-    match backups.timeline.choose(&view.selection, &backups.named.asker) {
-        Answer::Chosen(choice) if choice.end().revision == revision => {
-            if choice.replays.iter().all(|(chain, _)| chain.piece_count() == 0) {
-                let time = choice.end().time.map_or("it was taken".into(), format_time);
-                print_warnings(&[format!("this backup has no log, so any changes after {time} are left out")]);
+    if let Some(exact @ At::Revision(revision)) = named.selection.at {
+        match choose(exact) {
+            Answer::Chosen(saved) if saved.end().revision == revision => warn_without_log(&saved),
+            Answer::Ambiguous(_) => {}
+            Answer::Chosen(_) | Answer::None(_) => {
+                let mut found = tolerate(in_next_backup(view, &backups, revision), "the next backup");
+                if found.is_none() && view.backup.is_some() && view.selection.member.is_none() && view.selection.history.is_none()
+                {
+                    found = tolerate(on_server(view, exact, line), "the server's key history");
+                }
+                if let Some(source) = found {
+                    return Ok(source);
+                }
             }
-            true
         }
-        Answer::Ambiguous(_) => true,
-        Answer::Chosen(_) | Answer::None(_) => false,
     }
+    // This reports a moment that no backup has, and prints the state that it has chosen.
+    Source::of_backup(&named, view.identities()?)
 }
 
-fn in_next_backup(view: &View, backups: &Backups, revision: i64) -> Option<Source> {
-    let later = backups.course().ok()?.chains.into_iter().map(|chain| &chain.full).filter(|full| full.revision > revision);
-    let next = later.min_by_key(|full| full.revision)?;
-    let destination = &backups.timeline.destination;
-    let location = destination.locate(&next.name);
-    let options = backups.named.options(view.identities().ok()?);
-    let mut keyspace = with_progress(|progress| {
-        Keyspace::of(destination.open_backup(&next.name, options, progress).ok()?, location.clone(), progress).ok()
-    })?;
-    if revision < keyspace.compacted {
+/// Turns the failure of one `place` into a warning, because another may have the state.
+fn tolerate<T>(searched: Result<Option<T>, Exit>, place: &str) -> Option<T> {
+    searched.unwrap_or_else(|exit| {
+        print_warnings(&[format!("{place} is not searched: {}", exit.text)]);
+        None
+    })
+}
+
+fn on_server(view: &View, at: At, line: &CommandLine) -> Result<Option<Source>, Exit> {
+    let Some(mut source) = view.present(line)? else { return Ok(None) };
+    let mut past = Past::new(view, Scope::DatesUpTo(at))?;
+    past.read_server(&mut source)?;
+    let Some(revision) = resolve(&past, at, 0) else { return Ok(None) };
+    source.server().expect("the present is a server").pinned_revision = Some(revision);
+    eprintln_lossy!("Using {}, from the server's key history", past.describe(revision));
+    Ok(Some(source))
+}
+
+/// Finds a revision that is closer to `at` than the `saved` state, unless a restore has rewound that state.
+fn refine(view: &View, backups: &Backups, at: At, saved: &Choice<'_>) -> Result<Option<i64>, Exit> {
+    if !backups.course()?.histories.contains(&saved.history) {
+        return Ok(None);
+    }
+    let mut past = Past::new(view, Scope::DatesUpTo(at))?;
+    past.read_backups(backups, Some(At::Revision(saved.end().revision)), None)?;
+    // Without a later date, the replay has to warn that the backups end too early.
+    Ok(if past.clock.highest_by(at) < i64::MAX { resolve(&past, at, saved.end().revision) } else { None })
+}
+
+/// The revision for `at`, if its state is known and follows `after`.
+fn resolve(past: &Past<'_>, at: At, after: i64) -> Option<i64> {
+    let revision = past.clock.last_before(at);
+    if revision <= after || !past.versions.covers(revision, revision) {
         return None;
     }
-    keyspace.revision = revision;
-    eprintln_lossy!("Using revision {revision}, from the key history in {}", bramble_core::escape::text(&location));
-    Some(Source::Backup(keyspace))
-}
-
-fn on_server(view: &View, at: At, line: &CommandLine) -> Option<Source> {
-    let mut source = view.present(line).ok()??;
-    let mut clock = Clock::default();
-    if matches!(at, At::Time(time) if time <= system_time()) {
-        let leases = Keys::under(&format!("{}kube-system/", names::path("leases", &view.prefix)));
-        let until = Until::Revision(source.revision(&view.path).ok()?);
-        let replayed = source.replay(&leases, 1, until, false, &mut |write| {
-            if let Some(name) = Name::parse(&write.kv.key, &view.prefix) {
-                clock.add_write(&name, write.kv.mod_revision, &write.kv.value);
-            }
-            Ok(())
-        });
-        replayed.ok()?;
-    }
-    let revision = clock.last_before(at);
-    if revision == 0 || source.is_compacted(&view.path, revision) != Ok(false) {
-        return None;
-    }
-    source.server()?.pinned_revision = Some(revision);
-    if let Some(miss) = at.describe_miss(clock.date(revision)) {
+    if let Some(miss) = at.describe_miss(past.clock.date(revision)) {
         eprintln_lossy!("{miss}");
     }
-    eprintln_lossy!("Using revision {revision}, from the server's key history");
-    Some(source)
+    Some(revision)
+}
+
+fn warn_without_log(saved: &Choice<'_>) {
+    if saved.replays.iter().all(|(chain, _)| chain.piece_count() == 0) {
+        let time = saved.end().time.map_or("it was taken".into(), format_time);
+        print_warnings(&[format!("this backup has no log, so any changes after {time} are left out")]);
+    }
+}
+
+/// Each full backup also has the key history of its last minutes.
+fn in_next_backup(view: &View, backups: &Backups, revision: i64) -> Result<Option<Source>, Exit> {
+    let later = backups.course()?.chains.into_iter().map(|chain| &chain.full).filter(|full| full.revision > revision);
+    let Some(next) = later.min_by_key(|full| full.revision) else { return Ok(None) };
+    let destination = &backups.timeline.destination;
+    let location = destination.locate(&next.name);
+    let options = backups.named.options(view.identities()?);
+    let mut keyspace = with_progress(|progress| {
+        let backup = destination.open_backup(&next.name, options, progress).map_err(backup::OpenError::into_fault)?;
+        Keyspace::of(backup, location.clone(), progress)
+    })?;
+    if revision < keyspace.compacted {
+        return Ok(None);
+    }
+    keyspace.revision = revision;
+    eprintln_lossy!("Using revision {revision}, from the key history in {}", escape::text(&location));
+    Ok(Some(Source::Backup(keyspace)))
 }

@@ -8,10 +8,13 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{scratch_dir, scratch_file};
 use bramble_core::error::Fault;
+use bramble_core::go::format_bytes;
 use bramble_core::host::crc32c::crc32c;
 
 /// A file beyond this size leaves as much space free, because the store may be on the same disk.
 const RESERVED_BYTES: u64 = 64 << 20;
+/// The assumed ratio of the values' size to that of compressed backups. [`Values::push`] still guards against a higher one.
+const EXPANSION: u64 = 5;
 
 /// The place of a value. The default is the empty value.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,10 +39,23 @@ impl Values {
         Ok(Values { dir, file, length: 0, read_error: OnceCell::new() })
     }
 
+    /// Fails unless the values of backups with this size will probably fit.
+    pub fn check_space(&self, compressed_bytes: u64) -> Result<(), Fault> {
+        let expanded = compressed_bytes.saturating_mul(EXPANSION);
+        let needed = expanded.saturating_add(expanded.min(RESERVED_BYTES));
+        if self.free_bytes() >= needed {
+            return Ok(());
+        }
+        let cause = format!("these backups need about {}, and a later --since needs less", format_bytes(needed));
+        Err(unusable(&self.dir, &io::Error::other(cause)))
+    }
+
+    fn free_bytes(&self) -> u64 {
+        rustix::fs::fstatvfs(&self.file).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
     pub fn push(&mut self, value: &[u8]) -> Result<Slot, Fault> {
-        let is_nearly_full =
-            || rustix::fs::fstatvfs(&self.file).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < RESERVED_BYTES);
-        if self.length > RESERVED_BYTES && is_nearly_full() {
+        if self.length > RESERVED_BYTES && self.free_bytes() < RESERVED_BYTES {
             return Err(unusable(&self.dir, &io::ErrorKind::StorageFull.into()));
         }
         let slot = Slot { offset: self.length, bytes: value.len() as u32, checksum: crc32c(value) };

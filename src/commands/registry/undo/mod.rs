@@ -34,7 +34,7 @@ use bramble_core::pb::etcdserverpb::StatusRequest;
 
 use super::api_server;
 use super::names::{NAMESPACES, Name, enumerate};
-use super::past::{Backups, DEFAULT_SPAN, Past, Relation};
+use super::past::{Backups, DEFAULT_SPAN, Past, Relation, Scope};
 use super::server::Server;
 use super::source::Source;
 use crate::frontend::flags::CommandLine;
@@ -66,7 +66,7 @@ impl Run for Undo {
         view.identities()?;
         let server = Server::open(line)?;
         let cluster = Cluster {
-            past: Past::new(&view, |name| name.resource != "nodes")?,
+            past: Past::new(&view, Scope::Objects(|name| name.resource != "nodes"))?,
             keyring: api_server::keyring(&server.session.endpoints()),
         };
         let mut command = Command { line, consent: self.consent(), source: Source::Server(Box::new(server)), cluster };

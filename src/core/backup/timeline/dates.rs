@@ -17,6 +17,28 @@ pub const USUAL_MISS: Duration = Duration::from_secs(180);
 /// Orders the states of a history: by revision, chain and piece. A log continues while the next full backup is written.
 type Position = (i64, u64, u32);
 
+/// Decides which dates of a series of states can be trusted. All are in Unix seconds.
+pub struct Chronology {
+    /// A later date comes from a broken clock, and discredits no other.
+    horizon: u64,
+    latest: u64,
+}
+
+impl Chronology {
+    /// `now` is the reader's clock, or the time that it looks for if that is later.
+    pub fn new(now: SystemTime) -> Chronology {
+        Chronology { horizon: unix_secs(now) + MAX_CLOCK_LAG_SECS, latest: MIN_VALID_UNIX_TIME.as_secs() }
+    }
+
+    /// Adds the date of the next state. Returns false if an earlier state has a later one.
+    pub fn admit(&mut self, date: u64) -> bool {
+        if date <= self.horizon {
+            self.latest = self.latest.max(date);
+        }
+        date + ROUNDING_SECS >= self.latest
+    }
+}
+
 /// A time's place in a history.
 #[derive(Default)]
 pub struct Located {
@@ -31,24 +53,26 @@ pub struct Located {
 impl Located {
     /// Finds `time` in `history`. `now` is the reader's clock. `predecessors` ended before it began, under other names.
     pub fn find(history: History<'_>, predecessors: &[History<'_>], time: SystemTime, now: SystemTime) -> Located {
-        let horizon = unix_secs(time.max(now)) + MAX_CLOCK_LAG_SECS;
+        let mut chronology = Chronology::new(time.max(now));
         let mut states = Vec::from_iter(history.0.iter().flat_map(|chain| chain.states().map(move |state| (chain, state))));
         states.sort_unstable_by_key(|(chain, state)| position(chain, state));
-        let earlier =
-            predecessors.iter().flat_map(|earlier| earlier.0).flat_map(Chain::states).map(|state| unix_secs(state.time));
-        let mut latest = earlier.filter(|date| *date <= horizon).fold(MIN_VALID_UNIX_TIME.as_secs(), u64::max);
+        for state in predecessors.iter().flat_map(|earlier| earlier.0).flat_map(Chain::states) {
+            chronology.admit(unix_secs(state.time));
+        }
         let has_expired = !history.oldest().is_first() && history.lineage().is_some();
         let mut located =
-            Located { had_begun: has_expired && history.began().max(latest) < unix_secs(time), ..Located::default() };
+            Located { had_begun: has_expired && history.began().max(chronology.latest) < unix_secs(time), ..Located::default() };
         for (chain, state) in states {
             let date = unix_secs(state.time);
-            let follows = chain.lineage.as_ref().map(|lineage| lineage.follows);
-            latest = follows.into_iter().chain([date]).filter(|date| *date <= horizon).fold(latest, u64::max);
+            if let Some(lineage) = &chain.lineage {
+                chronology.admit(lineage.follows);
+            }
+            let is_trusted = chronology.admit(date);
             // The time in a full backup's name is rounded down.
             if date + u64::from(state.piece == 0) > unix_secs(time) {
                 continue;
             }
-            if date + ROUNDING_SECS >= latest {
+            if is_trusted {
                 located = Located { last: Some(position(chain, &state)), doubtful: None, had_begun: true };
             } else if date >= MIN_VALID_UNIX_TIME.as_secs() && Some(state.revision) > located.last.map(|(revision, ..)| revision)
             {

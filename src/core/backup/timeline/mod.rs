@@ -29,6 +29,7 @@ mod tests;
 pub use at::At;
 pub use choice::{Answer, Choice};
 pub use course::Course;
+pub use dates::Chronology;
 pub use guess::{follows_restore, is_nearly_empty};
 pub use read::{Opened, Timeline, read_headers};
 pub use scope::{Asker, Selection};
