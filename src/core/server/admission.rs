@@ -399,7 +399,8 @@ impl Admission {
     fn sample_disk(&self) {
         let free = |dir: &Path| self.host.disk.free_bytes(dir).unwrap_or(u64::MAX);
         let free_bytes = free(self.storage.data_dir());
-        let free_pages = self.store.size().map_or(0, |size| size.file - size.in_use);
+        // Asking LMDB would read a page, on which a stalled disk would block the caller's whole connection.
+        let free_pages = self.free_page_bytes();
         let wal_free_bytes = free(self.storage.wal_root());
         self.disk.is_wal_tight.store(wal_free_bytes < APPLY_AHEAD_FREE_BYTES, Ordering::Relaxed);
         let wal_has_space =

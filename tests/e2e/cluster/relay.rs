@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use bramble::pb::etcdserverpb::{DefragmentRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest};
+use bramble::pb::etcdserverpb::{DefragmentRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest};
 
 use super::OPERATIONS;
 use super::load::{Load, Workload, under_load};
@@ -272,6 +272,23 @@ fn system_serial_member_with_a_hung_read_relays() {
         assert_eq!(read.recv().count, 1);
     }
     wait_for_responder(&cluster, &[LOCAL]);
+}
+
+#[test]
+fn system_serial_writes_at_a_stalled_leader_do_not_block_their_connection() {
+    let Some(card) = SlowVolume::mount() else { return };
+    let cluster =
+        start(3, |member, builder| if member == LEADER { builder.data_dir(card.volume.path().join("data")) } else { builder });
+    let writer = cluster.server(LEADER).client();
+    let (_stall, _clients, _reads) = hang_reads(cluster.server(LEADER), &card);
+    let mut writes = Vec::new();
+    until_slowly("a GOAWAY", || {
+        let Ok(mut write) = writer.try_open::<PutRequest, PutResponse>(PutRequest::PATH, &[]) else { return Some(()) };
+        _ = write.try_send_last(&PutRequest { prev_kv: true, ..put("old", "new") });
+        writes.push(write);
+        None
+    });
+    write_until_handover(&cluster, b"");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::api::methods::Permission;
 use crate::config::ETCD_VERSION;
 use crate::error::Error;
 use crate::grpc::{Code, Status};
-use crate::host::crc32c;
+use crate::host::{crc32c, disk_reads};
 use crate::metrics;
 use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -26,7 +26,8 @@ use crate::rpc::service::UnaryResponse;
 
 /// `Status`. Works without a leader.
 pub async fn status(api: &Api, _ctx: &RequestContext<'_>, _: StatusRequest) -> Result<UnaryResponse, Status> {
-    let status = api.server.status()?;
+    let server = api.server.clone();
+    let status = if server.may_leave_service() { disk_reads::spawn(move || server.status()).await } else { server.status() }?;
     Ok(encode::message(&StatusResponse {
         header: Some(api.current_header()),
         version: ETCD_VERSION.to_owned(),
