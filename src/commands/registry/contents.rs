@@ -139,7 +139,7 @@ fn mark_hidden_changes(shown: &mut Value, before: &Value, after: &Value) {
     }
 }
 
-/// Whether `part`, which must not be empty, occurs in `bytes`.
+/// Whether `part` occurs in `bytes`.
 pub fn contains(bytes: &[u8], part: &[u8]) -> bool {
-    bytes.windows(part.len()).any(|window| window == part)
+    memchr::memmem::find(bytes, part).is_some()
 }

@@ -2,6 +2,8 @@
 
 use serde_json::Value;
 
+use super::decode::wire::{Wire, first_fields, take_field};
+use super::decode::{PROTOBUF, encryption_provider};
 use super::fields::{items, text};
 use super::names::Name;
 
@@ -29,6 +31,22 @@ pub fn is_namespace_default(name: &Name, object: &Value) -> bool {
 /// Whether the object is deleted, but awaits its finalizers.
 pub fn is_terminating(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
+}
+
+/// False if a stored value is certainly not terminating. This is much faster than decoding it.
+pub fn may_be_terminating(value: &[u8]) -> bool {
+    const DELETION_TIMESTAMP_FIELD: u32 = 9;
+    let Some(envelope) = value.strip_prefix(PROTOBUF) else {
+        return encryption_provider(value).is_some() || memchr::memmem::find(value, b"deletionTimestamp").is_some();
+    };
+    let Some([_, Some(Wire::Bytes(object)), _]) = first_fields(envelope) else { return true };
+    let Some([Some(Wire::Bytes(mut metadata)), ..]) = first_fields(object) else { return true };
+    std::iter::from_fn(|| take_field(&mut metadata)).any(|(number, _)| number == DELETION_TIMESTAMP_FIELD)
+}
+
+/// Whether a PersistentVolume has lost its claim.
+pub fn is_released(volume: &Value) -> bool {
+    matches!(text(&volume["status"]["phase"]), "Released" | "Failed")
 }
 
 /// Whether the object is a Job or a Pod that has run to its end.

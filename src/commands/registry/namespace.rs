@@ -14,7 +14,7 @@ use super::decode::decode;
 use super::export::{is_left_out, rank, unbind_claim};
 use super::fields::text;
 use super::get::{check_is_shown, decoded, exported};
-use super::lifecycle::{has_changed, is_bookkeeping, is_reclaimed, is_terminating, is_uninstalling};
+use super::lifecycle::{has_changed, is_bookkeeping, is_reclaimed, is_released, is_terminating, is_uninstalling};
 use super::names::{CLAIMS, DEFINITIONS, Name, VOLUMES, enumerate, system_namespace};
 use super::source::{Keys, Source, Stored, Write};
 use super::{View, render};
@@ -280,10 +280,6 @@ fn rebound(name: &Name, current: &KeyValue, namespace: &str) -> Result<Option<Va
 fn cluster_uid(source: &mut Source, view: &View) -> Result<Option<Value>, Exit> {
     let namespace = source.get(&system_namespace().key(&view.prefix), 0)?.kvs.pop();
     Ok(namespace.and_then(|kv| decode(&kv.value).ok()).map(|namespace| namespace["metadata"]["uid"].clone()))
-}
-
-fn is_released(volume: &Value) -> bool {
-    matches!(text(&volume["status"]["phase"]), "Released" | "Failed")
 }
 
 /// The advice that an object calls for. `is_compared` says whether it is known if the object still `exists`.

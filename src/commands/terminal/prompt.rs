@@ -102,6 +102,17 @@ pub fn choose(count: usize) -> Result<usize> {
     (0..count).find(|index| label(*index).eq_ignore_ascii_case(&answer)).ok_or_else(|| failure("none was chosen").unchanged())
 }
 
+/// Asks for any of `count` items, and returns their indexes.
+pub fn choose_several(count: usize) -> Result<Vec<usize>> {
+    let answer = ask(&format!("Which ones? [a-{}, several with spaces, or all] ", label(count - 1)))?.to_ascii_lowercase();
+    let words = Vec::from_iter(answer.split([' ', ',']).filter(|word| !word.is_empty()));
+    let chosen = Vec::from_iter((0..count).filter(|index| words == ["all"] || words.contains(&label(*index).as_str())));
+    if chosen.len() < words.len().max(1) {
+        return Err(failure("the answer is no list of those letters").unchanged());
+    }
+    Ok(chosen)
+}
+
 /// Asks `question` on the terminal, unless `yes` has answered it. Fails unless the answer is yes.
 fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes { Ok(()) } else { confirm_on_terminal(question, ADD_YES) }

@@ -6,7 +6,7 @@ mod encodings;
 mod heal;
 mod interchange;
 mod live_copy;
-mod log;
+pub mod log;
 mod restore_if_empty;
 pub mod scheduled;
 mod sources;

@@ -35,7 +35,7 @@ END
 await "the Pod writes a file" kubectl -n shop exec single -- /busybox sh -c 'echo written-before >/data/file'
 follow pi1 recovery persistentVolumeReclaimPolicy
 
-kubectl delete namespace shop --wait=false
+kubectl delete namespace shop --timeout=5m
 expect "undo lists the namespace" "$(bramble undo </dev/null)" '^a\) .*, namespace shop, '
 expect "the claim keeps its volume" "$(bramble undo -n shop --yes)" 'volumes back: persistentvolumeclaims/shop/data'
 await "the Deployment's new Pod reads the file" reads_file deployment/web

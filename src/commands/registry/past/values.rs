@@ -11,6 +11,8 @@ use bramble_core::error::Fault;
 use bramble_core::go::format_bytes;
 use bramble_core::host::crc32c::crc32c;
 
+use super::super::lifecycle::may_be_terminating;
+
 /// A file beyond this size leaves as much space free, because the store may be on the same disk.
 const RESERVED_BYTES: u64 = 64 << 20;
 /// The assumed ratio of the values' size to that of compressed backups. [`Values::push`] still guards against a higher one.
@@ -22,6 +24,7 @@ pub struct Slot {
     offset: u64,
     pub bytes: u32,
     pub checksum: u32,
+    pub may_be_terminating: bool,
 }
 
 /// The file.
@@ -58,7 +61,12 @@ impl Values {
         if self.length > RESERVED_BYTES && self.free_bytes() < RESERVED_BYTES {
             return Err(unusable(&self.dir, &io::ErrorKind::StorageFull.into()));
         }
-        let slot = Slot { offset: self.length, bytes: value.len() as u32, checksum: crc32c(value) };
+        let slot = Slot {
+            offset: self.length,
+            bytes: value.len() as u32,
+            checksum: crc32c(value),
+            may_be_terminating: may_be_terminating(value),
+        };
         self.file.write_all_at(value, slot.offset).map_err(|error| unusable(&self.dir, &error))?;
         self.length += u64::from(slot.bytes);
         Ok(slot)

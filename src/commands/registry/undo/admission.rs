@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::super::decode::{drop_unknown_fields, encryption_provider};
 use super::super::export::{is_managed, remove, set, unbind_claim};
 use super::super::fields::{items, text};
-use super::super::lifecycle::{has_finished, is_reclaimed, is_terminating};
+use super::super::lifecycle::{has_changed, has_finished, is_reclaimed, is_terminating};
 use super::super::names::{self, CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::Version;
 use super::super::render::compact;
@@ -50,7 +50,7 @@ pub struct Candidate<'c> {
 /// Checks the objects of one mistake.
 pub struct Admission<'a, 'c> {
     cluster: &'c Cluster<'c>,
-    /// The absent objects of the mistake.
+    /// The absent and the terminating objects of the mistake.
     wanted: &'a BTreeMap<&'c Name, &'a Deletion<'c>>,
     /// The objects of the mistake that have returned already.
     returned: BTreeSet<&'c Name>,
@@ -89,6 +89,9 @@ impl<'a, 'c> Admission<'a, 'c> {
         let bytes = self.cluster.bytes(put);
         let object = self.cluster.object(name, put);
         self.formats.check(self.cluster, name, &bytes, &object)?;
+        if deletion.ended_by.is_none() {
+            return self.take_back(name, put, &object);
+        }
         self.check_release(deletion)?;
         let mut candidate = Candidate {
             put,
@@ -115,6 +118,20 @@ impl<'a, 'c> Admission<'a, 'c> {
         Ok(candidate)
     }
 
+    /// Admits the `intact` value in place of a terminating one. An owner may return later, because the garbage collector ignores
+    /// an object that it has seen terminating.
+    fn take_back(&mut self, name: &Name, put: &'c Version, intact: &Value) -> Result<Candidate<'c>, Refusal> {
+        let current = self.cluster.current(name).unwrap_or_default();
+        if uid(&current) != uid(intact) {
+            return Err("no value from before the deletion has its UID".to_owned());
+        }
+        // A namespace's spec has only its finalizers. Any other change stays, such as the policy that retains a volume.
+        let is_changed = name.resource != NAMESPACES && has_changed(intact, &current);
+        let needs = self.foundations(name, intact)?;
+        let edited = is_changed.then(|| encode(without_deletion(current, intact), &self.cluster.bytes(put))).transpose()?;
+        Ok(Candidate { put, edited, needs, addresses: Vec::new(), is_opaque: false })
+    }
+
     /// Old records would pass for the history of a release that has been installed again.
     fn check_release(&self, deletion: &Deletion<'c>) -> Result<(), Refusal> {
         let is_new = |record: &Name| {
@@ -127,7 +144,7 @@ impl<'a, 'c> Admission<'a, 'c> {
         Ok(())
     }
 
-    fn needs(&mut self, name: &Name, object: &Value) -> Result<Vec<(&'c Name, Need)>, Refusal> {
+    fn foundations(&mut self, name: &Name, object: &Value) -> Result<Vec<(&'c Name, Need)>, Refusal> {
         let mut needs = Vec::new();
         if !name.namespace.is_empty() {
             needs.push((self.known(&Name::cluster_wide(NAMESPACES, &name.namespace))?, Need::Foundation));
@@ -141,6 +158,11 @@ impl<'a, 'c> Admission<'a, 'c> {
             self.custom_types[definition].check(name, object)?;
             needs.push((definition, Need::Foundation));
         }
+        Ok(needs)
+    }
+
+    fn needs(&mut self, name: &Name, object: &Value) -> Result<Vec<(&'c Name, Need)>, Refusal> {
+        let mut needs = self.foundations(name, object)?;
         for reference in items(&object["metadata"]["ownerReferences"]) {
             let missing =
                 || format!("the owner, {} {}, is gone or was created again", text(&reference["kind"]), text(&reference["name"]));
@@ -202,7 +224,7 @@ impl<'a, 'c> Admission<'a, 'c> {
         if ["namespace", "name", "uid"].iter().any(differs) {
             return Err(format!("{name} belongs to another claim now"));
         }
-        if is_reclaimed(&volume) && holder["uid"].is_string() || is_terminating(&volume) {
+        if is_reclaimed(&volume) && holder["uid"].is_string() || is_terminating(&volume) && !self.wanted.contains_key(&name) {
             return Err(format!("{name} is about to be deleted with its files. {}, and repeat this", advice_to_retain(&name)));
         }
         needs.push((self.known(&name)?, Need::Foundation));
@@ -257,6 +279,18 @@ fn backends<'o>(name: &Name, object: &'o Value) -> Vec<&'o Value> {
         }
         _ => Vec::new(),
     }
+}
+
+/// The `current` object without the marks of its deletion.
+fn without_deletion(mut current: Value, intact: &Value) -> Value {
+    remove(&mut current, "/metadata/deletionTimestamp /metadata/deletionGracePeriodSeconds /metadata/finalizers");
+    if let finalizers @ Value::Array(_) = &intact["metadata"]["finalizers"] {
+        current["metadata"]["finalizers"] = finalizers.clone();
+    }
+    if let Some(Value::Array(conditions)) = current.pointer_mut("/status/conditions") {
+        conditions.retain(|condition| condition["type"] != "Terminating");
+    }
+    current
 }
 
 /// A kubelet remembers the UID of a Pod that has ended, and another Pod may have its address and its place on the node.

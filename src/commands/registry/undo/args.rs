@@ -8,12 +8,13 @@ use super::super::{View, names};
 use super::mistakes::Query;
 use crate::terminal::{Consent, Exit};
 
-/// Bring deleted Kubernetes objects back. Without a name, list the last day's deletions to choose from.
+/// Bring deleted or terminating Kubernetes objects back. Without a name, list the last day's deletions to choose from.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     example = "sudo {command_name}\nsudo {command_name} -n shop --dry-run\nsudo {command_name} deployment shop/web --yes\n\
-               sudo {command_name} release monitoring/grafana\nsudo {command_name} -n shop --at 2h",
-    note = "It writes to the store, not through the API server, and changes no object that exists. The files in volumes are \
+               sudo {command_name} release monitoring/grafana\nsudo {command_name} -n shop --since 2h",
+    note = "It writes to the store, not through the API server, and of the \
+            objects that exist, it changes only terminating ones. The files in volumes are \
             not in a backup. After an interruption, run the same command again."
 )]
 pub struct Undo {
@@ -23,7 +24,10 @@ pub struct Undo {
     /// undo the last deletion in this namespace, or look for NAME there
     #[argh(option, short = 'n')]
     namespace: Option<String>,
-    /// undo every such deletion since a revision, a time (14:30) or an age (10m)
+    /// undo the deletions since a revision, a time (14:30) or an age (10m); without a name, --yes takes them all
+    #[argh(option, arg_name = "moment")]
+    since: Option<At>,
+    /// the same as --since
     #[argh(option, arg_name = "moment")]
     at: Option<At>,
     /// read this directory or s3:// URL of backups (default: the service's backups)
@@ -64,14 +68,18 @@ impl Undo {
     }
 
     pub(super) fn query(&self) -> Result<Query<'_>, Exit> {
-        let usage =
-            || Exit::bad_args("name what to undo: -n NAMESPACE, or KIND [NAMESPACE/]NAME. `bramble undo` lists the deletions");
+        let usage = || {
+            Exit::bad_args(
+                "name what to undo: -n NAMESPACE, KIND [NAMESPACE/]NAME, or one --since MOMENT. `bramble undo` lists the deletions",
+            )
+        };
         // An unset variable must not select a default.
         if self.object.len() > 2 || self.object.iter().chain(&self.namespace).any(String::is_empty) {
             return Err(usage());
         }
         let object = if self.object.is_empty() { None } else { Some(Target::parse(&self.object, "undo").map_err(|_| usage())?) };
-        let query = Query { object, namespace: self.namespace.as_deref().unwrap_or_default(), at: self.at };
-        if self.yes && !query.has_name() { Err(usage()) } else { Ok(query) }
+        let query = Query { object, namespace: self.namespace.as_deref().unwrap_or_default(), since: self.since.or(self.at) };
+        let lacks_subject = self.yes && !query.has_name() && query.since.is_none();
+        if lacks_subject || self.since.is_some() && self.at.is_some() { Err(usage()) } else { Ok(query) }
     }
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::super::fields::{items, text};
 use super::super::lifecycle::{
-    has_finished, helm_record, is_bookkeeping, is_namespace_default, is_reclaimed, is_terminating, is_uninstalling,
+    has_finished, helm_record, is_bookkeeping, is_namespace_default, is_reclaimed, is_released, is_terminating, is_uninstalling,
 };
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::{Generation, Version};
@@ -17,18 +17,23 @@ const RECREATED: [&str; 6] = ["pods", "replicasets", "controllerrevisions", "end
 /// The labels of objects that a controller maintains without owning them.
 const MAINTAINED_LABELS: [&str; 2] = ["kube-aggregator.kubernetes.io/automanaged", "svccontroller.k3s.cattle.io/svcname"];
 /// k3s uninstalls a release when the object of this resource with its name is deleted.
-const K3S_CHARTS: &str = "helmcharts.helm.cattle.io";
+pub const K3S_CHARTS: &str = "helmcharts.helm.cattle.io";
 
 /// The end of one object. It may still be in progress.
 pub struct Deletion<'c> {
     pub name: &'c Name,
     /// The revision that created the object.
     pub created: i64,
+    /// That revision, or the one at which an earlier deletion was taken back. With the name, it identifies this deletion.
+    pub since: i64,
     /// The last known value before the deletion began.
     pub intact: Option<&'c Version>,
     /// The deletion had begun by this revision.
     pub begun_by: i64,
-    pub gone_by: Option<i64>,
+    /// `None` while it is in progress.
+    pub ended_by: Option<i64>,
+    /// It has ended because the object stopped terminating.
+    pub was_taken_back: bool,
     /// The index of the deletion that has led to this one.
     pub cause: Option<usize>,
     /// Without a cause, this is a controller's everyday work.
@@ -37,6 +42,8 @@ pub struct Deletion<'c> {
     pub ends_release: bool,
     /// The same object has been back since.
     pub was_undone: bool,
+    /// It is a claim or a Secret, and a newer one with other contents has its name.
+    pub is_replaced: bool,
     pub uid: String,
     pub owner_uids: Vec<String>,
     /// The namespace and the name of the Helm release that the object belongs to.
@@ -47,6 +54,16 @@ impl Deletion<'_> {
     /// The last revision at which the deletion is known not to have begun.
     pub fn intact_at(&self) -> i64 {
         self.intact.map_or(self.created, |put| put.until)
+    }
+
+    /// Whether the object is not as it was before.
+    pub fn is_open(&self, cluster: &Cluster<'_>) -> bool {
+        !self.was_undone && (self.ended_by.is_none() || self.is_replaced || !cluster.exists(self.name))
+    }
+
+    /// Whether this object is the namespace, the definition or an owner of `part`.
+    pub fn contains(&self, part: &Deletion<'_>) -> bool {
+        part.links().into_iter().any(|link| link == Link::Owner(&self.uid) || Some(link) == self.as_container())
     }
 
     /// Whether every write up to the deletion is known.
@@ -64,12 +81,27 @@ pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
         let first = deletions.len();
         let generations = Vec::from_iter(versions.generations(name));
         for (at, generation) in generations.iter().enumerate().rev() {
-            deletions.extend(deletion_of(cluster, *generation, &later_identities));
+            let is_marked = |put: &Version| put.value.may_be_terminating && is_terminating(&cluster.object(name, put));
+            // Only an undo makes an object stop terminating.
+            let episodes = Vec::from_iter(generation.puts.chunk_by(|put, next| !is_marked(put) || is_marked(next)));
+            for (number, puts) in episodes.iter().enumerate().rev() {
+                let since = if number == 0 { puts[0].created } else { puts[0].revision };
+                let taken_back_by = episodes.get(number + 1).map(|next| next[0].revision);
+                let gone_by = if taken_back_by.is_some() { None } else { generation.gone_by };
+                deletions.extend(deletion_of(
+                    cluster,
+                    Generation { name, puts, gone_by },
+                    since,
+                    taken_back_by,
+                    &later_identities,
+                ));
+            }
             if at > 0 {
                 later_identities.push(identity(&cluster.object(name, &generation.puts[0]), &generation.puts[0]));
             }
         }
         deletions[first..].reverse();
+        mark_replaced(cluster, &mut deletions[first..]);
     }
     link_causes(cluster, &mut deletions);
     deletions
@@ -110,16 +142,40 @@ pub fn is_derived(cluster: &Cluster<'_>, name: &Name, object: &Value) -> bool {
     }
 }
 
-fn deletion_of<'c>(cluster: &Cluster<'_>, generation: Generation<'c>, later_identities: &[String]) -> Option<Deletion<'c>> {
+/// Sets [`Deletion::is_replaced`] for the deletions of one name. Those after the present object's were of its stand-ins.
+fn mark_replaced(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
+    let Some(name) = deletions.first().map(|deletion| deletion.name) else { return };
+    let (CLAIMS | "secrets", Some(put)) = (name.resource.as_str(), cluster.past.versions.current(name)) else { return };
+    let present = cluster.object(name, put);
+    let contents = if name.resource == CLAIMS { "/spec/volumeName" } else { "/data" };
+    for deletion in deletions {
+        let Some(intact) = deletion.intact else { continue };
+        let old = cluster.object(name, intact);
+        if identity(&old, intact) == identity(&present, put) {
+            return;
+        }
+        let is_equal = old.pointer(contents).is_some() && old.pointer(contents) == present.pointer(contents);
+        deletion.is_replaced = !deletion.was_undone && !is_equal;
+    }
+}
+
+fn deletion_of<'c>(
+    cluster: &Cluster<'_>,
+    generation: Generation<'c>,
+    since: i64,
+    taken_back_by: Option<i64>,
+    later_identities: &[String],
+) -> Option<Deletion<'c>> {
     let Generation { name, puts, gone_by } = generation;
-    // This spares decoding most of the store. Without an earlier value, such an object could not return anyway.
-    if gone_by.is_none() && puts.len() == 1 && name.resource != NAMESPACES {
+    // This spares decoding most of the store.
+    if gone_by.is_none() && !generation.last().value.may_be_terminating && helm_record(name).is_none() {
         return None;
     }
     let ends_release = is_newest_record(cluster, name, generation.last().until);
     let mut count = puts.len();
     let mut object = cluster.object(name, generation.last());
-    if is_derived(cluster, name, &object) {
+    let still_has_files = name.resource == VOLUMES && gone_by.is_none() && !is_released(&object);
+    if is_derived(cluster, name, &object) && !still_has_files {
         return None;
     }
     if object.is_null() && ends_release && seems_uninstalled(cluster, generation) {
@@ -139,11 +195,14 @@ fn deletion_of<'c>(cluster: &Cluster<'_>, generation: Generation<'c>, later_iden
         created: puts[0].created,
         intact,
         begun_by: puts.get(count).map(|put| put.revision).or(gone_by)?,
-        gone_by,
+        since,
+        ended_by: gone_by.or(taken_back_by),
+        was_taken_back: taken_back_by.is_some(),
+        is_replaced: false,
         cause: None,
         is_routine: helm_record(name).map_or_else(|| is_routine(name, &object), |_| !ends_release),
         ends_release,
-        was_undone: intact.is_some_and(|put| later_identities.contains(&identity(&object, put))),
+        was_undone: taken_back_by.is_some() || intact.is_some_and(|put| later_identities.contains(&identity(&object, put))),
         uid: uid(&object).to_owned(),
         owner_uids: items(&object["metadata"]["ownerReferences"]).iter().map(|owner| text(&owner["uid"]).to_owned()).collect(),
         release: release_of(name, &object),
@@ -260,8 +319,8 @@ fn link_causes(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
     for (at, effect) in deletions.iter().enumerate() {
         let explains = |link: &Link<'_>, cause: &Deletion<'_>| {
             // The garbage collector may take any time.
-            let is_over = !matches!(link, Link::Owner(_))
-                && cause.gone_by.is_some_and(|gone_by| cluster.past.clock.has_pause(gone_by, effect.intact_at()));
+            let is_over = (cause.was_taken_back || !matches!(link, Link::Owner(_)))
+                && cause.ended_by.is_some_and(|ended_by| cluster.past.clock.has_pause(ended_by, effect.intact_at()));
             effect.created <= cause.begun_by && effect.begun_by > cause.intact_at() && !is_over
         };
         let mut candidates = Vec::new();

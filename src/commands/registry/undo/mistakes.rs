@@ -13,12 +13,14 @@ use super::deletions::{Deletion, lineage, root_of};
 /// The deletions caused by one command. It stays valid during a cascading deletion.
 pub struct Mistake {
     pub title: String,
-    /// The objects that the command has named, each with the revision that created it.
+    /// The objects that the command has named, each with its [`Deletion::since`].
     roots: BTreeSet<(Name, i64)>,
     /// The last revision that is known to precede it.
     pub intact_at: i64,
     /// The first revision that is known to have a part of it.
     pub begun_by: i64,
+    /// The revision at which this command began to undo it.
+    pub undone_from: i64,
 }
 
 impl Mistake {
@@ -29,10 +31,33 @@ impl Mistake {
         let others = if roots.len() > 1 { format!(" and {} more", roots.len() - 1) } else { String::new() };
         Some(Mistake {
             title: title(subject) + &others,
-            roots: all().map(|root| (root.name.clone(), root.created)).collect(),
+            roots: all().map(|root| (root.name.clone(), root.since)).collect(),
             intact_at: all().map(Deletion::intact_at).min()?,
             begun_by: all().map(|root| root.begun_by).min()?,
+            undone_from: i64::MAX,
         })
+    }
+
+    /// Several mistakes as one.
+    pub fn union(deletions: &[Deletion<'_>], mistakes: &[&Mistake]) -> Option<Mistake> {
+        let roots = BTreeSet::from_iter(mistakes.iter().flat_map(|mistake| mistake.root_indexes(deletions)));
+        Mistake::of(deletions, &Vec::from_iter(roots))
+    }
+
+    fn root_indexes<'a>(&'a self, deletions: &'a [Deletion<'_>]) -> impl Iterator<Item = usize> {
+        (0..deletions.len()).filter(|at| self.roots.contains(&(deletions[*at].name.clone(), deletions[*at].since)))
+    }
+
+    /// One mistake for each root, if a gap hides whether they belong together, or whether they followed revision `after`.
+    pub fn doubtful_parts(&self, deletions: &[Deletion<'_>], after: i64) -> Vec<Mistake> {
+        let roots = || self.root_indexes(deletions).map(|at| &deletions[at]);
+        let is_in_doubt = roots().any(|root| !root.is_exact() && root.intact_at() < after);
+        let is_whole =
+            |root: &Deletion<'_>| root.name.resource == NAMESPACES && roots().all(|other| other.name.belongs_to(&root.name.name));
+        if self.roots.len() < 2 || !is_in_doubt || roots().any(is_whole) {
+            return Vec::new();
+        }
+        self.root_indexes(deletions).filter_map(|at| Mistake::of(deletions, &[at])).collect()
     }
 
     /// The objects that the command has named.
@@ -42,9 +67,19 @@ impl Mistake {
 
     /// The deletions of those objects, and the deletions that they have caused or would have caused.
     pub fn members<'d, 'c>(&self, deletions: &'d [Deletion<'c>]) -> Vec<&'d Deletion<'c>> {
-        let is_root = Vec::from_iter(deletions.iter().map(|one| self.roots.contains(&(one.name.clone(), one.created))));
+        let mut roots = BTreeSet::from_iter(self.root_indexes(deletions));
+        // A controller that has already seen a deletion finishes its pass, even after that deletion is taken back.
+        let is_just_back = |at: &usize| deletions[*at].was_taken_back && deletions[*at].ended_by > Some(self.undone_from);
+        let is_own = |at: &usize| lineage(deletions, *at).any(|cause| roots.contains(&cause));
+        let rescued = Vec::from_iter((0..deletions.len()).filter(|at| is_just_back(at) && is_own(at)).map(|at| &deletions[at]));
+        let is_late_part = |part: &Deletion<'_>| {
+            part.begun_by > self.undone_from
+                && part.created <= self.undone_from
+                && rescued.iter().any(|whole| whole.name == part.name || whole.contains(part))
+        };
+        roots.extend((0..deletions.len()).filter(|at| is_late_part(&deletions[*at])));
         let (mut members, mut others): (Vec<_>, Vec<_>) =
-            (0..deletions.len()).partition(|at| lineage(deletions, *at).any(|cause| is_root[cause]));
+            (0..deletions.len()).partition(|at| lineage(deletions, *at).any(|cause| roots.contains(&cause)));
         // The operator may have named one part of a namespace, whose dependents went with that namespace too.
         let origins = BTreeSet::from_iter(members.iter().map(|at| root_of(deletions, *at)));
         others.retain(|at| origins.contains(&root_of(deletions, *at)));
@@ -65,7 +100,7 @@ pub struct Query<'q> {
     pub object: Option<Target>,
     /// Empty for any.
     pub namespace: &'q str,
-    pub at: Option<At>,
+    pub since: Option<At>,
 }
 
 impl Query<'_> {
@@ -75,12 +110,12 @@ impl Query<'_> {
     }
 }
 
-/// The mistakes after revision `after` whose objects are still absent, newest first, each with the number of those.
+/// The mistakes after revision `after` whose objects are not back, newest first, each with the number of those.
 pub fn list(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], after: i64) -> Vec<(Mistake, usize)> {
     let mut absent = vec![0; deletions.len()];
     for (at, deletion) in deletions.iter().enumerate() {
-        let is_missing = !deletion.was_undone && (deletion.gone_by.is_none() || !cluster.exists(deletion.name));
-        absent[root_of(deletions, at)] += usize::from(is_missing && deletion.intact.is_some());
+        absent[root_of(deletions, at)] +=
+            usize::from(deletion.is_open(cluster) && (deletion.intact.is_some() || deletion.ended_by.is_none()));
     }
     let counted = |roots: Vec<usize>| Some((Mistake::of(deletions, &roots)?, roots.iter().map(|root| absent[*root]).sum()));
     bursts(cluster, deletions)
@@ -94,11 +129,13 @@ pub fn list(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], after: i64) -> Ve
 /// The last mistake that matches, even if it is undone. With a moment: all that has been deleted since, of what existed then.
 pub fn select(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], query: &Query<'_>) -> Option<Mistake> {
     let clock = &cluster.past.clock;
-    let (after, created_by) = query.at.map_or((0, i64::MAX), |at| (clock.last_before(at), clock.highest_by(at)));
+    let (after, created_by) = query.since.map_or((0, i64::MAX), |at| (clock.last_before(at), clock.highest_by(at)));
     let is_in_time = |at: &usize| {
         let deletion = &deletions[*at];
         let first = cluster.past.versions.generations(deletion.name).next();
-        deletion.gone_by.is_none_or(|gone_by| gone_by > after) && first.is_some_and(|first| first.last().created <= created_by)
+        // A deletion that was stuck before the moment is not among everything since.
+        let last_change = if query.has_name() { deletion.ended_by.unwrap_or(i64::MAX) } else { deletion.begun_by };
+        last_change > after && first.is_some_and(|first| first.last().created <= created_by)
     };
     let mut bursts = bursts(cluster, deletions);
     for roots in &mut bursts {
@@ -114,6 +151,7 @@ pub fn select(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], query: &Query<'
             };
             Vec::from_iter(named.into_iter().map(with_companions))
         }
+        None if query.namespace.is_empty() => bursts,
         None => {
             let inside = (0..deletions.len()).filter(|at| deletions[*at].name.belongs_to(query.namespace));
             let concerned = BTreeSet::from_iter(inside.map(|at| root_of(deletions, at)));
@@ -121,7 +159,7 @@ pub fn select(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], query: &Query<'
             bursts
         }
     };
-    let roots = if query.at.is_some() { groups.concat() } else { groups.pop()? };
+    let roots = if query.since.is_some() { groups.concat() } else { groups.pop()? };
     Mistake::of(deletions, &roots)
 }
 

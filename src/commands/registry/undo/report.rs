@@ -8,11 +8,14 @@ use bramble_core::escape::shell_argument;
 use bramble_core::host::system_time;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use serde_json::Value;
 
 use super::super::View;
-use super::super::lifecycle::helm_record;
+use super::super::fields::{items, text};
+use super::super::lifecycle::{is_reclaimed, is_released};
 use super::super::names::{CLAIMS, NAMESPACES, Name, PREFIX, VOLUMES, enumerate};
-use super::admission::advice_to_retain;
+use super::super::past::Version;
+use super::admission::{advice_to_retain, volume_of};
 use super::cluster::Cluster;
 use super::mistakes::Mistake;
 use super::plan::{Step, UndoPlan};
@@ -44,7 +47,7 @@ pub fn objects(count: usize) -> String {
 }
 
 /// The lines about what returns, and about the `survivors` that have changed.
-pub fn summary(mistake: &Mistake, plan: &UndoPlan<'_>, survivors: &[&Name]) -> Vec<String> {
+pub fn summary(cluster: &Cluster<'_>, mistake: &Mistake, plan: &UndoPlan<'_>, survivors: &[&Name]) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for step in &plan.steps {
         *counts.entry(&step.name.resource).or_default() += 1;
@@ -52,11 +55,19 @@ pub fn summary(mistake: &Mistake, plan: &UndoPlan<'_>, survivors: &[&Name]) -> V
     let kinds = Vec::from_iter(counts.iter().map(|(resource, count)| format!("{resource} ({count})"))).join(", ");
     let mut lines = Vec::new();
     if let roots @ [_, _, ..] = &mistake.roots()[..] {
-        lines.push(format!("- This covers the deletions of {}.", enumerate(roots)));
+        lines.push(format!(
+            "- This covers the deletions of {}.",
+            Vec::from_iter(roots.iter().map(ToString::to_string)).join(", ")
+        ));
+    }
+    if !plan.rescues.is_empty() {
+        let names = enumerate(&Vec::from_iter(plan.rescues.iter().map(|step| step.name)));
+        lines.push(format!("- Stop the deletion of {names}. A finalizer may have done a part of its work."));
     }
     if !plan.steps.is_empty() {
         lines.push(format!("- Write {} straight to the store: {kinds}.", objects(plan.steps.len())));
     }
+    lines.extend(plan.steps.iter().filter_map(|step| grant(cluster, step)));
     let has_volume = |step: &Step<'_>| step.candidate.needs.iter().any(|(needed, _)| needed.resource == VOLUMES);
     for (words, names) in [
         (
@@ -73,29 +84,112 @@ pub fn summary(mistake: &Mistake, plan: &UndoPlan<'_>, survivors: &[&Name]) -> V
     lines
 }
 
-/// The lines about everything that does not return as it was.
-pub fn warnings(plan: &UndoPlan<'_>, view: &View) -> Vec<String> {
+/// Describes an object that grants access. A role or an account does so through the bindings that still name it.
+fn grant(cluster: &Cluster<'_>, step: &Step<'_>) -> Option<String> {
+    let object = || cluster.object(step.name, step.candidate.put);
+    let detail = match step.name.resource.as_str() {
+        "rolebindings" | "clusterrolebindings" => {
+            let binding = object();
+            let subjects = Vec::from_iter(items(&binding["subjects"]).iter().map(|subject| text(&subject["name"])));
+            format!(", the role {} for {}", text(&binding["roleRef"]["name"]), subjects.join(" and "))
+        }
+        "roles" | "clusterroles" | "serviceaccounts" => String::new(),
+        "secrets"
+            if matches!(text(&object()["type"]), "kubernetes.io/service-account-token" | "bootstrap.kubernetes.io/token") =>
+        {
+            ", a token".to_owned()
+        }
+        _ => return None,
+    };
+    Some(format!("- Grant access again: {}{detail}.", step.name))
+}
+
+/// The lines about the objects that return, but not certainly as they were.
+pub fn warnings(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
     let mut lines = endangered_volumes(plan);
-    let emptied = names(plan, &|step| step.name.resource == CLAIMS && step.candidate.edited.is_some());
-    let terminating = Vec::from_iter(plan.terminating.keys().copied().filter(|name| helm_record(name).is_none()));
-    let records = Vec::from_iter(plan.terminating.keys().copied().filter(|name| helm_record(name).is_some()));
+    for claim in plan.steps.iter().filter(|step| step.name.resource == CLAIMS) {
+        let earlier = cluster.past.versions.generations(claim.name).map(|generation| generation.last());
+        let own = kept_volume(cluster, claim.name, claim.candidate.put);
+        for put in earlier.filter(|put| put.created < claim.candidate.put.created) {
+            if let Some(volume) = kept_volume(cluster, claim.name, put).filter(|volume| Some(volume) != own.as_ref()) {
+                let command = undo_command(claim.name, put.until, cluster.past.view);
+                lines.push(format!(
+                    "Warning: {volume} has the files of an earlier {}. For those, first run: {command}",
+                    claim.name
+                ));
+            }
+        }
+    }
     for (words, names) in [
-        ("the files of these claims are gone with their volumes, so they get new, empty ones", emptied),
-        ("these are still being deleted, so repeat this when they are gone", terminating),
-        ("Helm still has these releases as removed, so run `helm rollback` with their names and versions", records),
+        ("the files of these claims are gone with their volumes, so they get new, empty ones", plan.emptied()),
         ("these cannot be decrypted here, so their owners are not checked", names(plan, &|step| step.candidate.is_opaque)),
     ] {
         if !names.is_empty() {
             lines.push(format!("Warning: {words}: {}.", enumerate(&names)));
         }
     }
+    lines
+}
+
+/// The lines about the objects that do not return, with the next steps.
+pub fn omissions(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
+    let view = cluster.past.view;
+    let mut lines = Vec::new();
     for (refusal, omissions) in &plan.omitted {
         let names = Vec::from_iter(omissions.iter().map(|omission| omission.name));
         lines.push(format!("Warning: left out {}, because {refusal}.", enumerate(&names)));
         let commands = omissions.iter().filter_map(|omission| Some(export_command(omission.name, omission.exportable_at?, view)));
         lines.extend(commands.take(MAX_COMMANDS));
     }
+    lines.extend(plan.displaced.iter().flat_map(|(name, put)| exchange(cluster, name, put)));
+    for namespace in &plan.unprotected {
+        let name = shell_argument(&namespace.name);
+        lines.push(format!(
+            "Warning: {namespace} has lost its finalizer, so a later deletion would leave its objects behind. Run:"
+        ));
+        lines.push(format!(
+            r#"  kubectl patch ns {name} -p '{{"spec":{{"finalizers":["kubernetes"]}}}}' --dry-run=client -o json | kubectl replace --raw /api/v1/namespaces/{name}/finalize -f -"#
+        ));
+    }
     lines
+}
+
+/// The steps that put a claim or a Secret in the place of its replacement.
+fn exchange(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Vec<String> {
+    let kubectl = format!("  kubectl -n {}", shell_argument(&name.namespace));
+    let mut steps = vec![
+        format!("{kubectl} delete {} {}", name.resource, shell_argument(&name.name)),
+        format!("  {}", undo_command(name, put.until, cluster.past.view)),
+    ];
+    let lead = format!("Warning: left out {name}, because a new one has its name.");
+    if name.resource != CLAIMS {
+        return [vec![format!("{lead} To give that up, stop any operator that creates it, and run:")], steps].concat();
+    }
+    let Some(volume) = kept_volume(cluster, name, put) else { return vec![format!("{lead} No free volume has its files.")] };
+    for (set, current) in cluster.past.versions.existing("statefulsets").filter(|(set, _)| set.namespace == name.namespace) {
+        let spec = &cluster.object(set, current)["spec"];
+        let creates = |template: &Value| name.name.starts_with(&format!("{}-{}-", text(&template["metadata"]["name"]), set.name));
+        // With that policy, scaling down would delete the claims of the other replicas.
+        if items(&spec["volumeClaimTemplates"]).iter().any(creates)
+            && spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] != "Delete"
+        {
+            let scale = |replicas| format!("{kubectl} scale statefulset {} --replicas={replicas}", shell_argument(&set.name));
+            steps = [vec![scale(0)], steps, vec![scale(spec["replicas"].as_u64().unwrap_or(1))]].concat();
+        }
+    }
+    let is_endangered = cluster.current(&volume).is_some_and(|volume| is_reclaimed(&volume));
+    let urgent = if is_endangered { format!(" {}.", advice_to_retain(&volume)) } else { String::new() };
+    let text = format!(
+        "{lead} Its files are in {volume}.{urgent} To give up the new claim and its files, which no Pod may use then, run:"
+    );
+    [vec![text], steps].concat()
+}
+
+/// The volume of a claim that is gone, if that exists and has no other claim.
+fn kept_volume(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Option<Name> {
+    let claim = cluster.object(name, put);
+    let is_free = |volume: Value| is_released(&volume) || volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"];
+    volume_of(&claim).filter(|volume| cluster.current(volume).is_some_and(is_free))
 }
 
 /// The warnings that cannot wait.
@@ -108,12 +202,20 @@ fn names<'c>(plan: &UndoPlan<'c>, is_wanted: &dyn Fn(&Step<'_>) -> bool) -> Vec<
     plan.steps.iter().filter(|step| is_wanted(step)).map(|step| step.name).collect()
 }
 
+/// The command that brings back `name` as it was at `revision`.
+pub fn undo_command(name: &Name, revision: i64, view: &View) -> String {
+    command(&format!("undo {} --since {revision}", shell_argument(&name.to_string())), view)
+}
+
 fn export_command(name: &Name, revision: i64, view: &View) -> String {
-    let mut command =
-        format!("  To export it: sudo bramble registry get {} --at {revision} --export", shell_argument(&name.to_string()));
-    if name.resource == "secrets" {
-        command += " --show-secrets";
-    }
+    let reveal = if name.resource == "secrets" { " --show-secrets" } else { "" };
+    let words = format!("registry get {} --at {revision} --export{reveal}", shell_argument(&name.to_string()));
+    format!("  To export it: {}", command(&words, view))
+}
+
+/// A command line that reads the same backups as this one.
+pub fn command(words: &str, view: &View) -> String {
+    let mut command = format!("sudo bramble {words}");
     let flags = [
         ("backup", view.backup.as_ref()),
         ("member", view.selection.member.as_ref()),

@@ -32,16 +32,21 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Writes the plans of one undo.
 #[derive(Default)]
 pub struct Writer {
-    /// The objects that have been created.
+    /// The objects that have been created or taken back. One may be written again.
     pub written: Vec<Name>,
     has_awaited_discovery: bool,
 }
 
 impl Writer {
-    /// Returns false if a comparison has failed. The rest of `plan` is then outdated.
-    pub fn write(&mut self, session: &mut Session, cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Result<bool, Exit> {
+    /// Takes the deletions in progress back, unless an object has changed since the plan.
+    pub fn rescue(&mut self, session: &mut Session, cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Result<(), Exit> {
+        write_stage(session, cluster, &plan.rescues, &mut self.written).map(drop)
+    }
+
+    /// Creates the absent objects, until a comparison fails. The rest of `plan` is then outdated.
+    pub fn write(&mut self, session: &mut Session, cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Result<(), Exit> {
         if !write_stage(session, cluster, &plan.allocations, &mut Vec::new())? {
-            return Ok(false);
+            return Ok(());
         }
         for steps in plan.steps.chunk_by(|a, b| a.stage == b.stage) {
             let stage = steps[0].stage;
@@ -53,10 +58,10 @@ impl Writer {
                 std::thread::sleep(STAGE_PAUSE);
             }
             if !with_elapsed("Writing", || write_stage(session, cluster, steps, &mut self.written))? {
-                return Ok(false);
+                return Ok(());
             }
         }
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -116,7 +121,9 @@ fn transaction(cluster: &Cluster<'_>, Step { name, candidate, .. }: &Step<'_>) -
     };
     let mut compare = vec![is_unchanged(name)];
     compare.extend(candidate.addresses.iter().filter_map(|address| address.record()).map(|record| is_unchanged(&record)));
-    for &(needed, need) in &candidate.needs {
+    // An existing object keeps its place. Its revision stands for the value, and so the UID, that the plan has checked.
+    let needs = if cluster.exists(name) { &[][..] } else { &candidate.needs };
+    for &(needed, need) in needs {
         compare.push(match (need, versions.current(needed)) {
             (Need::Companion, _) => continue,
             (Need::Foundation, Some(_)) => is_unchanged(needed),

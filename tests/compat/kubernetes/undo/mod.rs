@@ -1,6 +1,7 @@
 //! Loses a Helm chart in three ways, and undoes each. `HELM` names Helm, unless it is in the `PATH`.
 
 mod provisioner;
+mod terminating;
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -35,7 +36,7 @@ struct Cluster {
 
 /// Writes a configuration with one key for each provider, and returns its flag.
 fn encryption_flag(dir: &TempDir, providers: &[&str]) -> String {
-    let keys = json!({"keys": [{"name": "key", "secret": BASE64_STANDARD.encode([1; 32])}]});
+    let keys = json!({"keys": [{"name": "key-2027-01-15T08:00:00Z", "secret": BASE64_STANDARD.encode([1; 32])}]});
     let providers = Vec::from_iter(providers.iter().map(|provider| json!({*provider: keys})));
     let resources = json!([{"resources": ["secrets"], "providers": providers}]);
     let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources});
@@ -74,7 +75,10 @@ impl Cluster {
         let running = Etcdctl::new(Version::Own, &self.server).spawn(&Vec::from_iter(line.split_whitespace()), "");
         let (output, _) = running.finish_within(OBSERVATION);
         println!("$ bramble {line}\n{}{}", output.stderr, output.text());
-        output.success()
+        let text = output.text();
+        let is_partial = line.starts_with("undo") && (text.contains("left out") || text.contains("empty ones"));
+        assert_eq!(output.code, Some(is_partial.into()));
+        text
     }
 
     fn define_carts(&self, group: &str) {

@@ -29,7 +29,7 @@ pub(super) fn wait_for_metric(server: &Server, sample: &str) {
 }
 
 /// Writes a key, and waits until the backups have it.
-pub(super) fn put_and_wait(server: &Server, key: &str) {
+pub fn put_and_wait(server: &Server, key: &str) {
     server.client().call(&put(key, "1"));
     wait_for_metric(server, "unsaved_revisions 0");
 }

@@ -103,7 +103,7 @@ fn names_and_moments_select_and_survivors_stay() {
 
     store.undo("ct shop/a", "example.com/carts/shop/a");
     assert_says(&store.undo("ct shop/a", ""), &["Nothing is left"]);
-    let text = store.undo(&format!("-n shop --at {moment}"), "configmaps/shop/b configmaps/shop/c");
+    let text = store.undo(&format!("-n shop --since {moment}"), "configmaps/shop/b configmaps/shop/c");
     assert_says(&text, &["as they are now: configmaps/shop/kept."]);
     store.run("undo cm a --yes").failure(1, "found no such deletion");
     for args in ["--yes", "cm", "cm a b", "--namespace="] {
@@ -126,6 +126,43 @@ fn gap_is_named_and_an_outdated_schedule_does_not_repeat() {
     let text = store.undo(&format!("-n shop --backup {place}"), "namespaces/shop cronjobs/shop/nightly");
     assert_says(&text, &["(revisions 3 to 8)", "Deleted: before "]);
     assert_eq!(store.get("cronjobs/shop/nightly")["status"]["lastScheduleTime"], deleted_by);
+}
+
+#[test]
+fn deletions_in_a_gap_are_not_taken_for_one_mistake() {
+    let dir = tempfile::tempdir().unwrap();
+    let place = dir.path().display();
+    let store = Store::on(Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0").start());
+    store.put("rolebindings/shop/guest", json!({"roleRef": {"name": "admin"}, "subjects": [{"name": "guest"}]}));
+    store.put("deployments/shop/web", json!({}));
+    crate::e2e::backup::scheduled::request(&store.server).unwrap();
+    store.delete("rolebindings/shop/guest deployments/shop/web");
+    store.server.client().call(&compact(store.pause()));
+    let text = store.undo(&format!("-n shop --backup {place}"), "");
+    store.undo(text.lines().find_map(|line| line.strip_prefix("  sudo bramble undo ")).unwrap(), "deployments/shop/web");
+
+    let text = store.undo(&format!("-n shop --backup {place}"), "");
+    let text = store.undo(text.split_once("for all: sudo bramble undo ").unwrap().1, "rolebindings/shop/guest");
+    assert_says(&text, &["Grant access again: rolebindings/shop/guest, the role admin for guest."]);
+}
+
+#[test]
+fn several_mistakes_are_undone_together() {
+    let store = Store::start();
+    let paths = ["a", "b", "c", "d", "e"].map(|name| format!("configmaps/shop/{name}"));
+    for path in &paths {
+        store.put(path, json!({}));
+    }
+    let revisions = paths.each_ref().map(|path| {
+        store.delete(path);
+        store.pause()
+    });
+    let mut undo = store.ask("a, c\n");
+    undo.write("y\n");
+    undo.finish().success();
+    assert_eq!(store.paths_since(revisions[4]), ["configmaps/shop/c", "configmaps/shop/e"]);
+    store.undo(&format!("--since {}", revisions[0]), "configmaps/shop/b configmaps/shop/d");
+    assert_says(&store.undo("-n shop", ""), &["Also deleted: ", "configmaps/shop/a"]);
 }
 
 #[test]

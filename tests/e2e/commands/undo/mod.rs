@@ -1,7 +1,9 @@
 //! `undo` on hand-made objects. `compat/kubernetes/undo` has a real control plane and Helm.
 
 mod mistakes;
+mod moments;
 mod safety;
+mod terminating;
 
 use std::cell::Cell;
 use std::process::Command;
@@ -99,7 +101,8 @@ impl Store {
         let output = self.run(&format!("undo --yes {args}"));
         let text = output.text() + &output.stderr;
         assert_eq!(self.paths_since(before).join(" "), paths, "{text}");
-        assert!(paths.is_empty() || output.code == Some(0), "{text}");
+        let is_partial = text.contains("left out") || text.contains("empty ones");
+        assert!(paths.is_empty() || output.code == Some(is_partial.into()), "{text}");
         text
     }
 
@@ -109,8 +112,8 @@ impl Store {
         rows.iter().map(|row| format!("{}: {}", row["name"].as_str().unwrap(), row["objects"])).collect()
     }
 
-    /// Starts `undo` on a terminal, picks the newest mistake, and waits for the question.
-    fn ask(&self) -> Running {
+    /// Starts `undo` on a terminal, picks the mistakes in `answers`, and waits for the question.
+    fn ask(&self, answers: &str) -> Running {
         let mut command = Command::new("script");
         command.args([
             "-qefc",
@@ -118,7 +121,7 @@ impl Store {
             "/dev/null",
         ]);
         command.env("BRAMBLE", under_test()).env("SHELL", "/bin/sh");
-        let mut running = Running::start(command, "a\n");
+        let mut running = Running::start(command, answers);
         assert!(running.wait_for(DEADLINE, |text| text.contains("Undo it?")), "{}", running.output_so_far().text());
         running
     }

@@ -20,18 +20,21 @@ fn encrypted(path: &str, object: Value, name: &str, secret: u8) -> Vec<u8> {
 
 #[test]
 fn secret_returns_only_if_the_api_server_can_decrypt_it() {
+    // k3s gives rotated keys such names.
+    const NEW: &str = "aescbckey-2026-08-01T10:20:30+02:00";
+    const OLD: &str = "aescbckey-2026-08-01T10:05:00Z";
     let store = Store::start();
-    for (path, name, secret) in [("good", "new", 1), ("replaced", "new", 2), ("rotating", "old", 1), ("retired", "older", 1)] {
+    for (path, name, secret) in [("good", NEW, 1), ("replaced", NEW, 2), ("rotating", OLD, 1), ("retired", "older", 1)] {
         let path = format!("secrets/shop/{path}");
         store.put_bytes(&path, encrypted(&path, json!({}), name, secret));
     }
     store.put("secrets/shop/plain", json!({}));
     store.delete_shop();
     assert_says(&store.undo("-n shop --dry-run", ""), &["left out secrets/shop/good, secrets/shop/replaced, because"]);
-    store.put_bytes("secrets/other/a", "k8s:enc:aescbc:v1:new:0123");
+    store.put_bytes("secrets/other/a", format!("k8s:enc:aescbc:v1:{NEW}:0123"));
     assert_says(&store.undo("-n shop --dry-run", ""), &["not checked: secrets/shop/good", "left out secrets/shop/plain"]);
 
-    let keys = ["new", "old"].map(|name| json!({"name": name, "secret": BASE64_STANDARD.encode([1; 32])}));
+    let keys = [NEW, OLD].map(|name| json!({"name": name, "secret": BASE64_STANDARD.encode([1; 32])}));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(
         &file,
@@ -44,6 +47,8 @@ fn secret_returns_only_if_the_api_server_can_decrypt_it() {
     let mut api_server = Running::start(command, "");
     assert!(api_server.wait_for(DEADLINE, |text| text.contains("ready")));
     assert_says(&store.undo("-n shop", "namespaces/shop secrets/shop/good"), &["the key aescbc:v1:older has been retired"]);
+    assert_says(&store.run("registry get secret shop/good --at 3 --export --show-secrets").success(), &["name: good"]);
+    store.run("registry get secret shop/good -o yaml").failure(1, "encrypted by");
 }
 
 #[test]
@@ -117,22 +122,23 @@ fn claim_keeps_only_a_volume_that_has_its_files() {
 }
 
 #[test]
-fn terminating_namespace_is_awaited_unless_it_is_stuck() {
+fn replaced_claim_is_missing_until_the_printed_steps_are_taken() {
+    const CLAIM: &str = "persistentvolumeclaims/shop/data-db-0";
     let store = Store::start();
-    store.put("configmaps/shop/a", json!({}));
-    store.put("persistentvolumes/a", json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}));
-    store.put("persistentvolumeclaims/shop/a", json!({"spec": {"volumeName": "a"}}));
-    store.terminate("namespaces/shop");
-    store.delete("configmaps/shop/a");
-    assert_says(&store.undo("-n shop", ""), &["namespace shop is still being deleted", "kubectl patch pv a "]);
-    assert_says(&store.undo("cm shop/a", ""), &["namespaces/shop is still being deleted"]);
+    store.put("statefulsets/shop/db", json!({"spec": {"replicas": 3, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}}));
+    store.put("persistentvolumes/old", json!({"spec": {"claimRef": {"uid": CLAIM}}}));
+    store.put(CLAIM, json!({"spec": {"volumeName": "old"}}));
+    store.delete(CLAIM);
+    store.put(CLAIM, json!({"metadata": {"uid": "new"}, "spec": {"volumeName": "new"}}));
+    assert_eq!(store.listed(), [format!("{CLAIM}: 1")]);
+    let text = store.undo("-n shop", "");
+    assert_says(&text, &["Its files are in persistentvolumes/old.", "db --replicas=3", "not everything is back"]);
 
-    store.seconds.set(jiff::Timestamp::now().as_second());
-    store.terminate("namespaces/shop");
-    let mut undo = Etcdctl::new(Version::Own, &store.server).spawn(&["undo", "-nshop", "--yes"], "");
-    assert!(undo.wait_for(DEADLINE, |text| text.contains("Waiting")));
-    store.delete("namespaces/shop");
-    assert_says(&undo.finish().success(), &["Brought back 2 objects"]);
+    store.delete(CLAIM);
+    assert_says(&store.undo("-n shop --dry-run", ""), &["persistentvolumes/old has the files of an earlier"]);
+    store.undo(text.lines().find_map(|line| line.strip_prefix("  sudo bramble undo ")).unwrap(), CLAIM);
+    assert_eq!(store.get(CLAIM)["spec"]["volumeName"], "old");
+    assert!(store.listed().is_empty());
 }
 
 #[test]
@@ -141,12 +147,14 @@ fn changes_and_a_compaction_during_the_question_are_respected() {
     store.put("secrets/shop/a", json!({}));
     store.put("secrets/shop/b", json!({}));
     store.delete("secrets/shop/a secrets/shop/b");
-    let mut undo = store.ask();
+    let mut undo = store.ask("a\n");
     store.put("secrets/shop/a", json!({"metadata": {"uid": "new"}}));
     let revision = store.pause();
     store.server.client().call(&compact(revision));
     undo.write("y\n");
-    assert_says(&undo.finish().success(), &["secrets/shop/a and 1 more, 2 objects", "not written: secrets/shop/a."]);
+    let output = undo.finish();
+    assert_eq!(output.code, Some(1));
+    assert_says(&output.text(), &["secrets/shop/a and 1 more, 2 objects", "not everything is back: secrets/shop/a."]);
     assert_eq!(store.paths_since(revision), ["secrets/shop/b"]);
 }
 
@@ -158,7 +166,7 @@ fn concurrent_undos_write_each_object_once() {
         client.call(&then(Vec::from_iter((0..100).map(|n| put(format!("/registry/configmaps/shop/{batch}-{n}"), "{}").op()))));
     }
     let revision = client.call(&delete_range("/registry/configmaps/", "/registry/configmaps0")).revision();
-    let mut undos = [store.ask(), store.ask()];
+    let mut undos = [store.ask("a\n"), store.ask("a\n")];
     undos.iter_mut().for_each(|undo| undo.write("y\n"));
     let codes = undos.map(|undo| undo.finish().code);
     assert!(codes.contains(&Some(0)));

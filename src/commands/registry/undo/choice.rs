@@ -1,0 +1,162 @@
+//! Finds the mistake that the operator has named, and asks wherever the history does not tell.
+
+use bramble_core::backup::{At, format_time};
+use bramble_core::escape::shell_argument;
+use bramble_core::host::system_time;
+
+use super::super::past::{Backups, DEFAULT_SPAN, Relation};
+use super::cluster::Cluster;
+use super::mistakes::{self, Mistake, Query};
+use super::{Command, deletions, first_revision, report};
+use crate::frontend::format::Listing;
+use crate::frontend::output::{Format, Output};
+use crate::frontend::saved_state::print_warnings;
+use crate::terminal::{self, Exit, Result, failure};
+
+impl Command<'_> {
+    /// Returns whether they were readable.
+    fn read_backups(&mut self, since: Option<At>) -> Result<bool> {
+        let past = &mut self.cluster.past;
+        let read = Backups::list(past.view, self.line).and_then(|backups| {
+            match past.read_backups(&backups, since, Some(&mut self.source))? {
+                Relation::SameStore => Ok(()),
+                Relation::OtherStore => Err(Exit::error(format!(
+                    "the backups in {} are not those of the running store",
+                    backups.timeline.destination
+                ))),
+            }
+        });
+        let is_read = read.is_ok();
+        past.view.tolerate_missing_backups(read)?;
+        Ok(is_read)
+    }
+
+    /// Finds the named mistake. The backups take long to read, so the search goes back only as far as necessary.
+    pub fn find(&mut self, query: &Query<'_>) -> Result<Mistake> {
+        let select = |cluster: &Cluster<'_>| mistakes::select(cluster, &deletions::find(cluster), query);
+        let mut found = select(&self.cluster);
+        let steps =
+            if query.since.is_some() { vec![query.since] } else { vec![Some(At::Time(system_time() - DEFAULT_SPAN)), None] };
+        let mut searched_from = i64::MAX;
+        for since in steps {
+            let past = &self.cluster.past;
+            let start = past.versions.start();
+            let is_whole = |first| start == 1 || first >= searched_from || past.clock.has_pause(start, first);
+            if found.as_ref().is_some_and(|mistake| is_whole(first_revision(past, mistake, query.since)))
+                || !self.read_backups(since)?
+            {
+                break;
+            }
+            searched_from = self.cluster.past.versions.start();
+            found = select(&self.cluster);
+        }
+        let past = &self.cluster.past;
+        past.values.check()?;
+        print_warnings(&past.describe_unseen(found.as_ref().map_or(0, |mistake| first_revision(past, mistake, query.since))));
+        let when = query.since.map_or(String::new(), |at| format!(" of something that existed at {at}"));
+        if let Some(since) = query.since {
+            past.announce(since);
+        }
+        let Some(found) = found else {
+            let cause = format!("found no such deletion{when}, in the changes since {}", past.describe(past.versions.start()));
+            return Err(failure(cause).unchanged().remedy("To list the deletions, run: sudo bramble undo"));
+        };
+        if query.object.is_some() {
+            return Ok(found);
+        }
+        if query.has_name() {
+            self.mention_others(&found, query.namespace);
+        }
+        self.separate(found, query)
+    }
+
+    /// Lists the mistakes, and lets an operator choose among them.
+    pub fn choose(&mut self, since: Option<At>) -> Result<Option<Mistake>> {
+        let mut out = Output::new(self.line)?;
+        let is_given = since.is_some();
+        let since = since.unwrap_or(At::Time(system_time() - DEFAULT_SPAN));
+        let has_backups = self.read_backups(Some(since))?;
+        let cluster = &self.cluster;
+        let after = if is_given { cluster.past.announce(since) } else { cluster.past.clock.last_before(since) };
+        let found = mistakes::list(cluster, &deletions::find(cluster), after);
+        cluster.past.values.check()?;
+        print_warnings(&cluster.past.describe_unseen(after));
+        if out.format != Format::Simple {
+            let mut listing = Listing::new(&["time", "name", "objects", "revision"]);
+            for (mistake, count) in found {
+                let time = format_time(report::date(cluster, mistake.begun_by));
+                listing.push(vec![time, mistake.title, count.to_string(), mistake.intact_at.to_string()]);
+            }
+            listing.show(&mut out)?;
+            return Ok(None);
+        }
+        if found.is_empty() {
+            let start = cluster.past.describe(after.max(cluster.past.versions.start()));
+            let more = if has_backups { "To look further back, add an age such as --since 7d" } else { "No backup was searched" };
+            println_escaped!("Found nothing to undo since {start}. {more}.");
+            return Ok(None);
+        }
+        for (index, (mistake, count)) in found.iter().enumerate() {
+            println_escaped!("{}) {}, {}", terminal::label(index), report::headline(cluster, mistake), report::objects(*count));
+        }
+        if !self.consent.can_ask() {
+            println_lossy!(
+                "To undo one, run this on a terminal, or add -n NAMESPACE or KIND NAME. For all, add --since MOMENT --yes."
+            );
+            return Ok(None);
+        }
+        let chosen = self.pick(&Vec::from_iter(found.into_iter().map(|(mistake, _)| mistake)))?;
+        let chosen = self.separate(chosen, &Query { object: None, namespace: "", since: None })?;
+        self.catch_up()?;
+        Ok(Some(chosen))
+    }
+
+    /// Lets the operator choose among the deletions that only a gap in the history has merged.
+    fn separate(&self, mistake: Mistake, query: &Query<'_>) -> Result<Mistake> {
+        let cluster = &self.cluster;
+        let after = match query.since {
+            None => i64::MAX,
+            Some(At::Revision(revision)) => revision,
+            Some(time) => cluster.past.clock.last_before(time) + 1,
+        };
+        let deletions = deletions::find(cluster);
+        let mut parts = mistake.doubtful_parts(&deletions, after);
+        parts.retain(|part| part.members(&deletions).iter().any(|member| member.is_open(cluster)));
+        if parts.is_empty() {
+            return Ok(mistake);
+        }
+        println_lossy!("The history has a gap, so these deletions may be hours apart:");
+        if self.consent.can_ask() {
+            for (index, part) in parts.iter().enumerate() {
+                println_escaped!("{}) {}", terminal::label(index), part.title);
+            }
+            return self.pick(&parts);
+        }
+        let view = cluster.past.view;
+        for part in &parts {
+            println_escaped!("  {} --yes", report::undo_command(part.roots()[0], part.intact_at, view));
+        }
+        let scope = if query.namespace.is_empty() { String::new() } else { format!(" -n {}", shell_argument(query.namespace)) };
+        let all = report::command(&format!("undo{scope} --since {} --yes", mistake.intact_at), view);
+        Err(failure("it is unknown which of these were the mistake")
+            .unchanged()
+            .remedy(format!("Run the lines that you want, or for all: {all}")))
+    }
+
+    fn pick(&self, mistakes: &[Mistake]) -> Result<Mistake> {
+        let chosen = Vec::from_iter(terminal::choose_several(mistakes.len())?.into_iter().map(|index| &mistakes[index]));
+        Ok(Mistake::union(&deletions::find(&self.cluster), &chosen).expect("nothing was read since they were found"))
+    }
+
+    /// Names the other mistakes in `namespace`, because one command can look like several.
+    fn mention_others(&self, chosen: &Mistake, namespace: &str) {
+        let deletions = deletions::find(&self.cluster);
+        for (other, _) in mistakes::list(&self.cluster, &deletions, 0) {
+            let is_chosen = other.roots().iter().any(|root| chosen.roots().contains(root));
+            if !is_chosen && other.roots().iter().any(|root| root.belongs_to(namespace)) {
+                let headline = report::headline(&self.cluster, &other);
+                println_escaped!("Also deleted: {headline}. To include that, use --since {}.", other.intact_at);
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Deletions that are still in progress.
+
+use super::*;
+
+const CART: &str = "example.com/carts/shop/a";
+const OPERATOR: &str = "deployments/shop/operator";
+
+/// An operator has been removed with its definition, whose resource awaits the finalizer.
+fn without_operator(prepare: impl Fn(&Store)) -> Store {
+    let store = Store::start();
+    store.put(CARTS, definition(&["v1"], &["v1"]));
+    store.put(OPERATOR, json!({}));
+    prepare(&store);
+    store.delete(OPERATOR);
+    store.terminate(CARTS);
+    store.terminate(CART);
+    store
+}
+
+#[test]
+fn operator_returns_only_after_its_resources() {
+    let store = without_operator(|store| _ = store.put(CART, cart("v1")));
+    assert_eq!(store.listed(), ["CRD carts.example.com and 1 more: 3"]);
+    assert_says(
+        &store.undo("deploy shop/operator", ""),
+        &["First run `sudo bramble undo customresourcedefinitions/carts.example.com`"],
+    );
+    assert_says(&store.undo("-n shop", &format!("{CARTS} {CART} {OPERATOR}")), &["A finalizer may have done"]);
+    assert_eq!(store.get(CART), completed(CART, cart("v1")));
+    assert_says(&store.undo("-n shop", ""), &["Nothing is left"]);
+    assert!(store.listed().is_empty());
+}
+
+#[test]
+fn no_workload_returns_while_a_resource_cannot_be_taken_back() {
+    let store = without_operator(|store| _ = store.put(CART, cart("retired")));
+    assert_says(
+        &store.undo("-n shop", CARTS),
+        &["left out deployments/shop/operator, because carts.example.com/shop/a is still"],
+    );
+}
+
+#[test]
+fn claim_and_volume_keep_a_later_change_and_no_pod_is_revived() {
+    let store = Store::start();
+    store.put("persistentvolumes/a", json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}));
+    store.put("persistentvolumeclaims/shop/a", json!({"spec": {"volumeName": "a"}}));
+    store.put("pods/shop/a", json!({}));
+    store.terminate("persistentvolumes/a");
+    let mut volume = store.get("persistentvolumes/a");
+    volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+    store.put("persistentvolumes/a", volume);
+    store.pause();
+    store.terminate("persistentvolumeclaims/shop/a");
+    store.terminate("pods/shop/a");
+    assert_says(&store.undo("-n shop", "persistentvolumeclaims/shop/a persistentvolumes/a"), &["left out pods/shop/a"]);
+    let retained = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+    assert_eq!(store.get("persistentvolumes/a"), completed("persistentvolumes/a", retained));
+}
+
+#[test]
+fn undo_that_is_killed_after_the_namespace_is_finished_by_the_next() {
+    let store = Store::start();
+    let intact = json!({"spec": {"finalizers": ["kubernetes"]}});
+    store.put("namespaces/shop", intact.clone());
+    store.put("configmaps/shop/a", json!({}));
+    store.put("secrets/shop/held", json!({}));
+    store.terminate("namespaces/shop");
+    store.delete("configmaps/shop/a");
+    store.terminate("secrets/shop/held");
+    assert_says(&store.undo("cm shop/a", ""), &["namespaces/shop is still being deleted"]);
+    store.put("namespaces/shop", intact);
+    store.undo("-n shop", "secrets/shop/held configmaps/shop/a");
+
+    store.put("namespaces/shop", json!({}));
+    assert_says(&store.undo("-n shop", ""), &["has lost its finalizer", "not everything is back"]);
+}
