@@ -23,7 +23,7 @@ $(RELEASED_DIR)/bramble-$(LAST_RELEASE): | toolchain
 		{ echo "this checkout has the version of release $(LAST_RELEASE): set the next one in Cargo.toml"; exit 1; }
 	cp .cargo/config.toml $(RELEASED_DIR)/$(LAST_RELEASE)/.cargo
 	{ git show $(LAST_RELEASE):Cargo.toml | sed '/^\[profile/,$$d'; sed -n '/^\[profile/,$$p' Cargo.toml; } >$(RELEASED_DIR)/$(LAST_RELEASE)/Cargo.toml
-	cd $(RELEASED_DIR)/$(LAST_RELEASE) && CARGO_BUILD_BUILD_DIR=$(TARGET_DIR) $(CARGO) build --locked --target-dir target --bin bramble --examples
+	cd $(RELEASED_DIR)/$(LAST_RELEASE) && CARGO_BUILD_BUILD_DIR=$(TARGET_DIR) $(CARGO) build --locked --workspace --target-dir target --bin bramble --examples
 	cp $(RELEASED_DIR)/$(LAST_RELEASE)/target/debug/bramble $@
 
 # That binary in a package for this machine, made by the release's own scripts.

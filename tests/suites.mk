@@ -45,7 +45,6 @@ test-system-cross: toolchain oracle arm64-dev
 		--skip erratum:: --skip year_2038:: --skip costs::
 	@touch $(SKIP_LOG); sort -u $(SKIP_LOG); echo "$$(cut -d' ' -f2 $(SKIP_LOG) | sort -u | wc -l) tests skipped"
 # Only the instruction limits need an optimised binary. `make dist-test` runs all ARM boards, optimised, and scans for the erratum.
-cross-binaries: arm64-dev static-dev
 STATIC_DEV = $(TARGET_DIR)/$(STATIC_TARGET)/debug/stripped/bramble
 static-dev: toolchain
 	cross/build.sh $(STATIC_TARGET) dev

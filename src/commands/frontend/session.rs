@@ -117,11 +117,7 @@ impl Session {
 
     /// Sends a request whose duration grows with the store. The default `--command-timeout` only limits reaching the server.
     pub fn call_long<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Failure> {
-        if self.is_timeout_given {
-            self.client.call_blocking(request, Some(self.timeout))
-        } else {
-            self.client.call_long(request, self.timeout)
-        }
+        if self.is_timeout_given { self.try_call(request) } else { self.client.call_long(request, self.timeout) }
     }
 
     /// Sends a request and waits indefinitely for the response.
