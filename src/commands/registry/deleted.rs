@@ -24,7 +24,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
         return Err(Exit::bad_args("registry deleted takes --since instead of --at"));
     }
     let since = args.since.unwrap_or(At::Time(system_time() - DEFAULT_SPAN));
-    let mut past = Past::new(&view, Scope::Objects(has_contents))?;
+    let mut past = Past::new(&view, Scope::Objects(has_contents));
     let mut server = view.present(line)?;
     if let Some(server) = &mut server {
         past.read_server(server)?;
@@ -33,7 +33,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     let mut new_cluster = None;
     let read = Backups::list(&view, line).and_then(|backups| {
         if past.read_backups(&backups, Some(since), server.as_mut())? == Relation::OtherStore {
-            let mut saved = Past::new(&view, Scope::Objects(has_contents))?;
+            let mut saved = Past::new(&view, Scope::Objects(has_contents));
             saved.read_backups(&backups, Some(since), None)?;
             new_cluster = Some(std::mem::replace(&mut past, saved).versions);
         }

@@ -72,17 +72,17 @@ pub enum Relation {
 }
 
 impl<'v> Past<'v> {
-    pub fn new(view: &'v View, scope: Scope) -> Result<Past<'v>, Exit> {
-        Ok(Past {
+    pub fn new(view: &'v View, scope: Scope) -> Past<'v> {
+        Past {
             view,
             versions: Versions::default(),
-            values: Values::new()?,
+            values: Values::new(),
             clock: Clock::default(),
             scope,
             server_revision: 0,
             cluster_uid: None,
             has_conflict: false,
-        })
+        }
     }
 
     /// Adds the server's key history, or its writes since the last call.

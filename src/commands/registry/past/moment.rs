@@ -61,9 +61,16 @@ fn tolerate<T>(searched: Result<Option<T>, Exit>, place: &str) -> Option<T> {
 
 fn on_server(view: &View, at: At, line: &CommandLine) -> Result<Option<Source>, Exit> {
     let Some(mut source) = view.present(line)? else { return Ok(None) };
-    let mut past = Past::new(view, Scope::DatesUpTo(at))?;
-    past.read_server(&mut source)?;
-    let Some(revision) = resolve(&past, at, 0) else { return Ok(None) };
+    let mut past = Past::new(view, Scope::DatesUpTo(at));
+    let revision = if let At::Revision(revision) = at {
+        // The user may lack the permission to read the Leases.
+        let has_begun = (1..=source.revision(&view.path)?).contains(&revision);
+        (has_begun && !source.is_compacted(&view.path, revision)?).then_some(revision)
+    } else {
+        past.read_server(&mut source)?;
+        resolve(&past, at, 0)
+    };
+    let Some(revision) = revision else { return Ok(None) };
     source.server().expect("the present is a server").pinned_revision = Some(revision);
     eprintln_lossy!("Using {}, from the server's key history", past.describe(revision));
     Ok(Some(source))
@@ -74,7 +81,7 @@ fn refine(view: &View, backups: &Backups, at: At, saved: &Choice<'_>) -> Result<
     if !backups.course()?.histories.contains(&saved.history) {
         return Ok(None);
     }
-    let mut past = Past::new(view, Scope::DatesUpTo(at))?;
+    let mut past = Past::new(view, Scope::DatesUpTo(at));
     past.read_backups(backups, Some(At::Revision(saved.end().revision)), None)?;
     // Without a later date, the replay has to warn that the backups end too early.
     Ok(if past.clock.highest_by(at) < i64::MAX { resolve(&past, at, saved.end().revision) } else { None })

@@ -30,16 +30,15 @@ pub struct Slot {
 /// The file.
 pub struct Values {
     dir: PathBuf,
-    file: File,
+    /// Created for the first value.
+    file: Option<File>,
     length: u64,
     read_error: OnceCell<io::Error>,
 }
 
 impl Values {
-    pub fn new() -> Result<Values, Fault> {
-        let dir = scratch_dir(Path::new(""));
-        let file = scratch_file(&dir).map_err(|error| unusable(&dir, &error))?;
-        Ok(Values { dir, file, length: 0, read_error: OnceCell::new() })
+    pub fn new() -> Values {
+        Values { dir: scratch_dir(Path::new("")), file: None, length: 0, read_error: OnceCell::new() }
     }
 
     /// Fails unless the values of backups with this size will probably fit.
@@ -54,7 +53,7 @@ impl Values {
     }
 
     fn free_bytes(&self) -> u64 {
-        rustix::fs::fstatvfs(&self.file).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+        rustix::fs::statvfs(&self.dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
     pub fn push(&mut self, value: &[u8]) -> Result<Slot, Fault> {
@@ -67,7 +66,11 @@ impl Values {
             checksum: crc32c(value),
             may_be_terminating: may_be_terminating(value),
         };
-        self.file.write_all_at(value, slot.offset).map_err(|error| unusable(&self.dir, &error))?;
+        let file = match &self.file {
+            Some(file) => file,
+            None => self.file.insert(scratch_file(&self.dir).map_err(|error| unusable(&self.dir, &error))?),
+        };
+        file.write_all_at(value, slot.offset).map_err(|error| unusable(&self.dir, &error))?;
         self.length += u64::from(slot.bytes);
         Ok(slot)
     }
@@ -80,14 +83,17 @@ impl Values {
     /// Frees the values from `end` on.
     pub fn truncate(&mut self, end: u64) {
         self.length = end;
-        // Otherwise the space is freed when the command ends.
-        _ = self.file.set_len(end);
+        if let Some(file) = &self.file {
+            // Otherwise the space is freed when the command ends.
+            _ = file.set_len(end);
+        }
     }
 
     /// Returns an empty value after an error, which [`Values::check`] reports.
     pub fn get(&self, slot: Slot) -> Vec<u8> {
+        let Some(file) = &self.file else { return Vec::new() };
         let mut value = vec![0; slot.bytes as usize];
-        let error = match self.file.read_exact_at(&mut value, slot.offset) {
+        let error = match file.read_exact_at(&mut value, slot.offset) {
             Ok(()) if crc32c(&value) == slot.checksum => return value,
             Ok(()) => io::Error::other("it is corrupt"),
             Err(error) => error,

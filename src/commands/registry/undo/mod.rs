@@ -70,7 +70,7 @@ impl Run for Undo {
         view.identities()?;
         let server = Server::open(line)?;
         let cluster = Cluster {
-            past: Past::new(&view, Scope::Objects(|name| name.resource != "nodes"))?,
+            past: Past::new(&view, Scope::Objects(|name| name.resource != "nodes")),
             keyring: api_server::keyring(&server.session.endpoints()),
         };
         let mut command =

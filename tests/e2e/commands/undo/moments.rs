@@ -53,7 +53,7 @@ fn check_moment(store: &Store, states: &[State], moment: &str, flags: &str) -> i
     }
     assert_eq!(run("registry ls cm --at").success().contains("counter"), state.count.is_some(), "{moment}");
     let difference = run(&format!("registry diff --values {}", states[0].revision - 2)).success();
-    assert_eq!(number_after(&difference, "count: n"), state.count, "{moment}: {difference}");
+    assert_eq!(number_after(&difference, "count: \"n"), state.count, "{moment}: {difference}");
     state.revision
 }
 
