@@ -155,7 +155,7 @@ fn mark_replaced(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
             return;
         }
         let is_equal = old.pointer(contents).is_some() && old.pointer(contents) == present.pointer(contents);
-        deletion.is_replaced = !deletion.was_undone && !is_equal;
+        deletion.is_replaced = !deletion.was_undone && !is_equal && helm_record(name).is_none();
     }
 }
 
