@@ -28,7 +28,8 @@ impl Mistake {
     fn of(deletions: &[Deletion<'_>], roots: &[usize]) -> Option<Mistake> {
         let all = || roots.iter().map(|root| &deletions[*root]);
         let subject = all().min_by_key(|root| (prominence(root), root.begun_by))?;
-        let others = if roots.len() > 1 { format!(" and {} more", roots.len() - 1) } else { String::new() };
+        let count = BTreeSet::from_iter(all().map(|root| root.name)).len();
+        let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
         Some(Mistake {
             title: title(subject) + &others,
             roots: all().map(|root| (root.name.clone(), root.since)).collect(),
@@ -62,7 +63,7 @@ impl Mistake {
 
     /// The objects that the command has named.
     pub fn roots(&self) -> Vec<&Name> {
-        self.roots.iter().map(|(name, _)| name).collect()
+        BTreeSet::from_iter(self.roots.iter().map(|(name, _)| name)).into_iter().collect()
     }
 
     /// The deletions of those objects, and the deletions that they have caused or would have caused.
