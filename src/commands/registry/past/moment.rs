@@ -83,8 +83,13 @@ fn refine(view: &View, backups: &Backups, at: At, saved: &Choice<'_>) -> Result<
     }
     let mut past = Past::new(view, Scope::DatesUpTo(at));
     past.read_backups(backups, Some(At::Revision(saved.end().revision)), None)?;
-    // Without a later date, the replay has to warn that the backups end too early.
-    Ok(if past.clock.highest_by(at) < i64::MAX { resolve(&past, at, saved.end().revision) } else { None })
+    Ok(match past.clock.highest_by(at) {
+        // Without a later date, the replay has to warn that the backups end too early.
+        i64::MAX => None,
+        // The clock of the backups has trailed the API server's, by which the saved state is too late.
+        highest if highest <= saved.end().revision => resolve(&past, at, 0),
+        _ => resolve(&past, at, saved.end().revision),
+    })
 }
 
 /// The revision for `at`, if its state is known and follows `after`.
