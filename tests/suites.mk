@@ -63,7 +63,7 @@ test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board
 test-kubeadm: $(if $(AT),,static-dev) ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
 	tests/kubeadm/run.sh $(or $(AT),$(STATIC_DEV)) init objects undo snapshot power-cut
 
-test-lab: TASKS = quick-start upgrade new-card grow
+test-lab: TASKS = quick-start upgrade new-card grow read-only-card
 test-lab: $(if $(AT),,static-dev) ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
 	$(MAKE) --no-print-directory soak-lab AT=$(or $(AT),$(STATIC_DEV)) TASKS="$(TASKS)"
 

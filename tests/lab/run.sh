@@ -12,7 +12,8 @@ etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
 # `k3s-released` starts over.
 sequence=(quick-start grow-released upgrade replace move k3s-rejected
     refill token new-card backups ssd old-ssd reinstall purge
-    grow client forgotten-disk board-down revoke old-directory recover restore-cluster every-card-new laptop-lost purge-member remove-add leave
+    grow read-only-card client forgotten-disk board-down revoke old-directory
+    recover restore-cluster every-card-new laptop-lost purge-member remove-add leave
     k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-playbook k3s-rotation k3s-new-card k3s-agent k3s-purge k3s-ssd k3s-fresh k3s-grow)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"

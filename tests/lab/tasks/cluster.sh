@@ -28,6 +28,24 @@ task_grow() {
     join_k3s pi2 pi3
     check_healthy
     on pi2 'sudo bramble cluster status | grep pi3'
+    on laptop 'bramble cluster sync --ssh'
+    on pi2 'sudo cat /etc/rancher/k3s/config.yaml.d/*; systemctl show --property=Environment k3s'
+    said 'kube-scheduler-arg.*renew-deadline=24s'
+    said CATTLE_ELECTION_RETRY_PERIOD=5s
+}
+
+task_read_only_card() {
+    local directories='/var/lib/private /var/tmp /tmp'
+    on pi3 "sudo systemctl stop bramble; for dir in $directories; do sudo mount --bind -o ro \$dir \$dir; done
+        sudo systemctl start --no-block bramble"
+    create_objects relayed 3
+    check_data
+    fails pi3 'sudo bramble status --check' 'ead-only file system'
+    on pi3 'systemctl show --property=NRestarts bramble'
+    said NRestarts=0
+    cut_power pi3
+    switch_on pi3
+    check_healthy
 }
 
 # Auth stays on for the cluster's later tasks.
