@@ -26,7 +26,8 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
     let mut view = args.view();
     view.load_keyring(line);
     let with_values = args.values && out.format == Format::Simple;
-    let (mut old, from) = open(Some(&args.from), &view, line)?;
+    let need = if matches!(args.to, None | Some(Point::Revision(_))) { Need::LaterWrites } else { Need::State };
+    let (mut old, from) = open(Some(&args.from), need, &view, line)?;
     let mut new = None;
     let changes = match (&args.from, &args.to) {
         (Point::Revision(_), None | Some(Point::Revision(_))) if from > 0 => {
@@ -35,7 +36,7 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
             check_not_future(to, current)?;
             sum_writes(&mut old, &view, from, to, with_values)?
         }
-        _ => match open(args.to.as_ref(), &view, line)? {
+        _ => match open(args.to.as_ref(), Need::State, &view, line)? {
             (mut source @ Source::Server(_), to) if old.server().is_some() => {
                 let from = if from > 0 { from } else { old.revision(&view.path)? };
                 let current = source.revision(&view.path)?;
@@ -48,8 +49,15 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
     if with_values { print_values(changes, old, new, &view, &mut out) } else { print_summary(changes, &mut out) }
 }
 
+/// What a comparison reads of a revision. A compaction at the next one removes its state, but none of the later writes.
+#[derive(PartialEq)]
+enum Need {
+    State,
+    LaterWrites,
+}
+
 /// Opens one side of a comparison, and returns its revision (0: the latest).
-fn open(point: Option<&Point>, view: &View, line: &CommandLine) -> Result<(Source, i64), Exit> {
+fn open(point: Option<&Point>, need: Need, view: &View, line: &CommandLine) -> Result<(Source, i64), Exit> {
     Ok(match point {
         Some(Point::Backup(place)) => {
             (Source::of_backup(&Named::new(Some(place), Selection::default(), line)?, view.identities()?)?, 0)
@@ -59,7 +67,8 @@ fn open(point: Option<&Point>, view: &View, line: &CommandLine) -> Result<(Sourc
             let mut source = view.open_source(line)?;
             // To a range request, 0 would mean the latest revision. Revision 1 is the empty store.
             let revision = (*revision).max(1);
-            if revision < source.revision(&view.path)? && source.is_compacted(&view.path, revision + 1)? {
+            let oldest = if need == Need::State { revision } else { revision + 1 };
+            if revision < source.revision(&view.path)? && source.is_compacted(&view.path, oldest)? {
                 match past::open(view, At::Revision(revision), line) {
                     Ok(saved) => return Ok((saved, 0)),
                     Err(exit) => print_warnings(&[exit.text]),
