@@ -49,7 +49,7 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
     if with_values { print_values(changes, old, new, &view, &mut out) } else { print_summary(changes, &mut out) }
 }
 
-/// What a comparison reads of a revision. A compaction at the next one removes its state, but none of the later writes.
+/// The data that `diff` needs for revision N. After a compaction at N + 1, a range at N fails, but a watch from N + 1 succeeds.
 #[derive(PartialEq)]
 enum Need {
     State,
