@@ -26,7 +26,8 @@ pub fn open(view: &View, at: At, line: &CommandLine) -> Result<Source, Exit> {
     }
     let backups = Backups::list(view, line)?;
     let choose = |at| backups.timeline.choose(&Selection { at: Some(at), ..view.selection.clone() }, &backups.named.asker);
-    if let (At::Time(_), Answer::Chosen(saved)) = (at, choose(at))
+    if matches!(at, At::Time(_))
+        && let Answer::Chosen(saved) = choose(at)
         && let Some(revision) = tolerate(refine(view, &backups, at, &saved), "the key history in the backups")
     {
         named.selection.at = Some(At::Revision(revision));
