@@ -6,6 +6,7 @@ use bramble_core::host::system_time;
 
 use super::super::past::{Backups, DEFAULT_SPAN, Relation};
 use super::cluster::Cluster;
+use super::deletions::Deletion;
 use super::mistakes::{self, Mistake, Query};
 use super::{Command, deletions, first_revision, report};
 use crate::frontend::format::Listing;
@@ -64,10 +65,11 @@ impl Command<'_> {
         if query.object.is_some() {
             return Ok(found);
         }
+        let deletions = deletions::find(&self.cluster);
         if query.has_name() {
-            self.mention_others(&found, query.namespace);
+            self.mention_others(&deletions, &found, query.namespace);
         }
-        self.separate(found, query)
+        self.separate(&deletions, found, query)
     }
 
     /// Lists the mistakes, and lets an operator choose among them.
@@ -78,7 +80,8 @@ impl Command<'_> {
         let has_backups = self.read_backups(Some(since))?;
         let cluster = &self.cluster;
         let after = if is_given { cluster.past.announce(since) } else { cluster.past.clock.last_before(since) };
-        let found = mistakes::list(cluster, &deletions::find(cluster), after);
+        let deletions = deletions::find(cluster);
+        let found = mistakes::list(cluster, &deletions, after);
         cluster.past.values.check()?;
         print_warnings(&cluster.past.describe_unseen(after));
         if out.format != Format::Simple {
@@ -105,23 +108,22 @@ impl Command<'_> {
             );
             return Ok(None);
         }
-        let chosen = self.pick(&Vec::from_iter(found.into_iter().map(|(mistake, _)| mistake)))?;
-        let chosen = self.separate(chosen, &Query { object: None, namespace: "", since: None })?;
+        let chosen = pick(&deletions, &Vec::from_iter(found.into_iter().map(|(mistake, _)| mistake)))?;
+        let chosen = self.separate(&deletions, chosen, &Query { object: None, namespace: "", since: None })?;
         self.catch_up()?;
         Ok(Some(chosen))
     }
 
     /// Lets the operator choose among the deletions that only a gap in the history has merged.
-    fn separate(&self, mistake: Mistake, query: &Query<'_>) -> Result<Mistake> {
+    fn separate(&self, deletions: &[Deletion<'_>], mistake: Mistake, query: &Query<'_>) -> Result<Mistake> {
         let cluster = &self.cluster;
         let after = match query.since {
             None => i64::MAX,
             Some(At::Revision(revision)) => revision,
             Some(time) => cluster.past.clock.last_before(time) + 1,
         };
-        let deletions = deletions::find(cluster);
-        let mut parts = mistake.doubtful_parts(&deletions, after);
-        parts.retain(|part| part.members(&deletions).iter().any(|member| member.is_open(cluster)));
+        let mut parts = mistake.doubtful_parts(deletions, after);
+        parts.retain(|part| part.members(deletions).iter().any(|member| member.is_open(cluster)));
         if parts.is_empty() {
             return Ok(mistake);
         }
@@ -130,7 +132,7 @@ impl Command<'_> {
             for (index, part) in parts.iter().enumerate() {
                 println_escaped!("{}) {}", terminal::label(index), part.title);
             }
-            return self.pick(&parts);
+            return pick(deletions, &parts);
         }
         let view = cluster.past.view;
         for part in &parts {
@@ -143,15 +145,9 @@ impl Command<'_> {
             .remedy(format!("Run the lines that you want, or for all: {all}")))
     }
 
-    fn pick(&self, mistakes: &[Mistake]) -> Result<Mistake> {
-        let chosen = Vec::from_iter(terminal::choose_several(mistakes.len())?.into_iter().map(|index| &mistakes[index]));
-        Ok(Mistake::union(&deletions::find(&self.cluster), &chosen).expect("nothing was read since they were found"))
-    }
-
     /// Names the other mistakes in `namespace`, because one command can look like several.
-    fn mention_others(&self, chosen: &Mistake, namespace: &str) {
-        let deletions = deletions::find(&self.cluster);
-        for (other, _) in mistakes::list(&self.cluster, &deletions, 0) {
+    fn mention_others(&self, deletions: &[Deletion<'_>], chosen: &Mistake, namespace: &str) {
+        for (other, _) in mistakes::list(&self.cluster, deletions, 0) {
             let is_chosen = other.roots().iter().any(|root| chosen.roots().contains(root));
             if !is_chosen && other.roots().iter().any(|root| root.belongs_to(namespace)) {
                 let headline = report::headline(&self.cluster, &other);
@@ -159,4 +155,9 @@ impl Command<'_> {
             }
         }
     }
+}
+
+fn pick(deletions: &[Deletion<'_>], mistakes: &[Mistake]) -> Result<Mistake> {
+    let chosen = Vec::from_iter(terminal::choose_several(mistakes.len())?.into_iter().map(|index| &mistakes[index]));
+    Ok(Mistake::union(deletions, &chosen).expect("the mistakes consist of these deletions"))
 }

@@ -193,7 +193,7 @@ fn kept_volume(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Option<Name
 }
 
 /// The warnings that cannot wait.
-pub fn endangered_volumes(plan: &UndoPlan<'_>) -> Vec<String> {
+fn endangered_volumes(plan: &UndoPlan<'_>) -> Vec<String> {
     let warning = |volume| format!("Warning: {volume} is about to lose its files. {}.", advice_to_retain(volume));
     plan.endangered.iter().map(warning).collect()
 }
