@@ -53,7 +53,7 @@ impl Values {
     }
 
     fn free_bytes(&self) -> u64 {
-        rustix::fs::statvfs(&self.dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+        bramble_core::host::free_bytes(&self.dir).unwrap_or(u64::MAX)
     }
 
     pub fn push(&mut self, value: &[u8]) -> Result<Slot, Fault> {
