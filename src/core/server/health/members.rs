@@ -285,6 +285,7 @@ mod tests {
                 bootstrap_keys: vec!["k".into()],
                 revoked_count: 1,
                 revoked_keys: vec![7],
+                is_encrypted: Some(true),
             }),
             is_unavailable: true,
             has_headroom: true,
@@ -297,7 +298,7 @@ mod tests {
         assert_eq!(
             answer.encode_to_vec(),
             b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
-              \xea\x06\x0d\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05\
+              \xea\x06\x0f\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\x28\x01\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05\
               \x90\x07\x06\x98\x07\x01\xa2\x07\x0c\x08\x07\x12\x08\x08\0\0\0\0\0\0\0"
         );
         assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));

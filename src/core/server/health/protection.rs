@@ -20,6 +20,9 @@ pub(crate) struct Protection {
     /// The start of each revoked key's fingerprint, in ascending order. Empty above [`MAX_REVOKED_KEYS`].
     #[prost(fixed32, repeated, tag = "4")]
     pub revoked_keys: Vec<u32>,
+    /// Whether its backups are encrypted. Releases before 0.7.0 do not tell.
+    #[prost(bool, optional, tag = "5")]
+    pub is_encrypted: Option<bool>,
 }
 
 /// Where a member's backups go.
@@ -46,6 +49,7 @@ impl Protection {
             bootstrap_keys: backups.and_then(|backups| backups.bootstrap_keys).unwrap_or_default(),
             revoked_count: revoked.len() as u64,
             revoked_keys: if revoked.len() <= MAX_REVOKED_KEYS { revoked } else { Vec::new() },
+            is_encrypted: Some(setup.recipients.is_some()),
         }
     }
 

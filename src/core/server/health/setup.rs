@@ -28,6 +28,8 @@ pub(crate) struct Setup {
     /// Where a browser on this machine finds the status page without a certificate.
     pub page_url: Option<String>,
     pub has_backups: bool,
+    /// The public keys of encrypted backups. The list is empty for a caller who may not see them.
+    pub recipients: Option<Vec<String>>,
     /// The directory of the scheduled backups, if they go to one.
     pub backup_dir: Option<PathBuf>,
 }
@@ -73,6 +75,7 @@ impl Setup {
             page_url: page_url(config),
             revocation_list: config.peer_tls.crl_file.as_ref().or(config.client_tls.crl_file.as_ref()).cloned(),
             has_backups: config.backups.is_some(),
+            recipients: config.backups.as_ref().map(|backups| backups.recipients.clone()).filter(|keys| !keys.is_empty()),
             backup_dir: config.backups.as_ref().filter(|backups| backups.bucket.is_none()).map(|backups| backups.dir.clone()),
         }
     }

@@ -9,6 +9,7 @@ mod disk;
 mod protection;
 mod restore;
 mod revision;
+mod secrets;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,7 @@ const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[
     protection::backups,
     restore::token,
     restore::off_board,
+    secrets::mixed_encryption,
     cluster::versions,
     cluster::size,
 ];

@@ -193,3 +193,26 @@ fn card_is_named_only_if_it_is_slow_and_far_slower_than_all_others() {
         assert_eq!(find(&health, "member-slow").map(|finding| finding.message.contains("member b")), is_named.then_some(true));
     }
 }
+
+#[test]
+fn plain_backups_are_reported_if_they_leave_the_board_beside_encrypted_ones() {
+    use BackupPlace::{Failing, Off, OffBoard, OnBoard};
+    for (own, other, place, is_reported) in [
+        (true, Some(false), OffBoard, true),
+        (true, Some(false), Failing, true),
+        (true, Some(false), OnBoard, false),
+        (true, Some(false), Off, false),
+        (true, Some(true), OffBoard, false),
+        (true, None, OffBoard, false),
+        (false, Some(false), OffBoard, false),
+    ] {
+        let mut health = cluster(&["a", "b"], &[]);
+        health.setup.recipients = own.then(|| vec!["age1a".into()]);
+        health.members[0].contact.protection.get_or_insert_default().is_encrypted = Some(own);
+        let report = health.members[1].contact.protection.get_or_insert_default();
+        report.set_backups(place);
+        report.is_encrypted = other;
+        let command = find(&health, "backup-unencrypted").map(|finding| finding.command.unwrap());
+        assert_eq!(command.as_deref(), is_reported.then_some("sudo bramble backup --recipient age1a"), "{other:?}, {place:?}");
+    }
+}

@@ -115,6 +115,8 @@ struct Backups<'a> {
     unsaved_seconds: u64,
     log_interval_seconds: Option<u64>,
     log_error: Option<&'a str>,
+    is_encrypted: bool,
+    recipients: &'a [String],
 }
 
 /// The problems that make the member unhealthy, as the first releases listed them.
@@ -169,6 +171,8 @@ pub fn write(status: &MemberStatus) -> String {
         unsaved_seconds: backups.unsaved_for.as_secs(),
         log_interval_seconds: backups.log.as_ref().map(|log| log.interval.as_secs()),
         log_error: backups.log.as_ref().and_then(|log| log.error.as_deref()),
+        is_encrypted: status.health.setup.recipients.is_some(),
+        recipients: status.health.setup.recipients.as_deref().unwrap_or_default(),
     });
     let device = status.device.as_ref();
     let device = device.map(|wear| Device { name: &wear.name, written_seconds: wear.time.as_secs(), written_bytes: wear.bytes });

@@ -59,8 +59,14 @@ impl MemberStatus {
         }
     }
 
-    /// Merges the key prefixes that the caller may not see into "other keys".
+    /// Merges the key prefixes that the caller may not see into "other keys". Only a reader of all keys sees the backups'
+    /// public keys, with which a backup can be forged.
     fn hide_unreadable(&mut self, may_read: &MayRead) {
+        if let Some(recipients) = &mut self.health.setup.recipients
+            && !may_read(b"\0", b"\0")
+        {
+            recipients.clear();
+        }
         prefixes::hide_unreadable(&mut self.health.figures.written.writes, may_read);
         if let Some(usage) = &mut self.health.usage {
             prefixes::hide_unreadable(&mut usage.prefixes, may_read);
@@ -211,7 +217,8 @@ impl MemberStatus {
             Some(revision) => format!("last good {} ago at revision {revision}", span(age)),
         };
         let risk = if shares_device { ", which is on the store's own device and would be lost with it" } else { "" };
-        Some(format!("{last}; every {} to {destination}{risk}", span(interval)))
+        let encryption = if self.health.setup.recipients.is_some() { "encrypted" } else { "not encrypted" };
+        Some(format!("{last}; {encryption}; every {} to {destination}{risk}", span(interval)))
     }
 }
 
@@ -414,6 +421,17 @@ pub mod tests {
             assert!(json.contains(&format!(r#""health":"{health}","findings":[{{"id":"{id}""#)) && json.contains(r#""k3s":"s""#));
             assert!(text::write(&status).contains("\nk3s       uses <x>\n"));
             assert!(html::write(&status).contains("k3s uses &lt;x&gt;"));
+        }
+    }
+
+    #[test]
+    fn every_format_shows_encryption_and_only_a_reader_gets_the_keys() {
+        let mut status = sample();
+        status.health.setup.recipients = Some(vec!["age1a".into()]);
+        for (may_read, keys) in [(true, r#"["age1a"]"#), (false, "[]")] {
+            status.hide_unreadable(&(Box::new(move |_: &[u8], _: &[u8]| may_read) as MayRead));
+            assert!(json::write(&status).contains(&format!(r#""isEncrypted":true,"recipients":{keys}"#)));
+            assert!(text::write(&status).contains("; encrypted;") && html::write(&status).contains("; encrypted;"));
         }
     }
 

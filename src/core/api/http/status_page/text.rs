@@ -84,7 +84,7 @@ members   follower pi1 (1) http://pi1:2379, this member
 quorum    2 of 2 voters working; none may fail
 store     789 keys at revision 123456
 disk      4.2 MB database (2.1 MB in use, quota 2.1 GB), 8.4 MB WAL
-backups   last good 2 h ago at revision 1200311; every 12 h to /mnt/<usb>
+backups   last good 2 h ago at revision 1200311; not encrypted; every 12 h to /mnt/<usb>
 power cut last 12 days ago; 1 in all
 integrity no corruption found
 self-test last passed 5 h ago

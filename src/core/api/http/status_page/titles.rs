@@ -43,6 +43,7 @@ const TITLES: &[(&str, &str)] = &[
     ("backups-off", "Backups are off"),
     ("backup-same-device backup-on-card off-board-backups-ended backup-destination-lost", "Backups stay on the board"),
     ("backup-incomplete backup-token", "Backups are incomplete"),
+    ("backup-unencrypted", "Some backups are not encrypted"),
     ("backup-failing", "Backups fail"),
     ("backup-old backup-log-behind", "Backups are late"),
     ("backup-attention", "Backups need attention"),

@@ -1,0 +1,30 @@
+//! Checks who can read the data.
+
+use super::Severity::Warning;
+use super::{Finding, backup_command, client_command};
+use crate::server::{BackupPlace, Health, MemberHealth};
+
+/// Every member's backups hold the same Secrets, so one plain copy defeats the encryption of the others.
+pub fn mixed_encryption(health: &Health) -> Vec<Finding> {
+    let is_encrypted = |member: &MemberHealth| member.contact.protection.as_ref()?.is_encrypted;
+    let is_exposed = |member: &&MemberHealth| {
+        is_encrypted(member) == Some(false)
+            && matches!(member.contact.backup_place(), BackupPlace::OffBoard | BackupPlace::Failing)
+    };
+    let exposed = Vec::from_iter(health.members.iter().filter(is_exposed).map(MemberHealth::label)).join(" and ");
+    let Some(encrypting) = health.members.iter().find(|member| is_encrypted(member) == Some(true)) else { return Vec::new() };
+    if exposed.is_empty() {
+        return Vec::new();
+    }
+    let encrypting = encrypting.label();
+    let flags: String = health.setup.recipients.iter().flatten().map(|key| format!(" --recipient {key}")).collect();
+    let (advice, command) = if !health.setup.is_service {
+        ("give all members the same --backup-recipient".to_owned(), None)
+    } else if flags.is_empty() {
+        (format!("the status on {encrypting} prints the command that encrypts them"), Some(client_command(health, "status")))
+    } else {
+        (format!("run this on {exposed}"), backup_command(health, &flags))
+    };
+    let message = format!("The backups of {exposed} leave the board unencrypted, unlike those of {encrypting}: {advice}.");
+    vec![Finding::new("backup-unencrypted", Warning, message).run(command)]
+}
