@@ -100,7 +100,7 @@ impl BackupJob {
         BACKUPS.succeeded(newest.revision, age);
         self.offer_base(&survey, false);
         if self.last_written(&survey).is_some() {
-            publish_tokens(&survey.encoding);
+            publish_credentials(&survey.encoding);
         }
         Ok(if self.last_written(&survey).is_some() { age } else { Some(Duration::MAX) })
     }
@@ -146,7 +146,7 @@ impl BackupJob {
         let newest = survey.newest().expect("a backup was found or written");
         BACKUPS.succeeded(newest.revision, Some(Duration::ZERO));
         self.offer_base(&survey, !is_current);
-        publish_tokens(&survey.encoding);
+        publish_credentials(&survey.encoding);
         if self.settings.log_interval.is_some() && self.settings.retention == 1 {
             // A piece that arrived after the removal of its chain would stay for ever.
             self.transfer.watchdog.suspended(|| self.link.wait_for_switch(self.transfer.watchdog.timeout));
@@ -357,10 +357,11 @@ fn is_empty(keyspace: &mut StoreSnapshot) -> Result<bool, Fault> {
     Ok(!has_row)
 }
 
-/// Tells the health checks which of k3s's tokens the newest backup carries.
-fn publish_tokens(encoding: &Encoding) {
+/// Tells the health checks which of Kubernetes's credentials the newest backup carries.
+fn publish_credentials(encoding: &Encoding) {
     let tokens = encoding.attachments.iter().filter(|file| file.path().to_string_lossy().ends_with("token"));
     BACKUPS.set_bootstrap_keys(tokens.map(|file| bootstrap_key(file.contents())).collect());
+    BACKUPS.set_has_ca(encoding.attachments.iter().any(|file| file.path().ends_with("ca.key")));
 }
 
 /// The size of a backup of `store_bytes`, if it compresses as well as the last one did.

@@ -62,6 +62,8 @@ pub struct BackupStatus {
     pub(crate) is_on_system_device: bool,
     /// The keys of k3s's bootstrap data that the tokens in the last good backup can decrypt. `None` until that backup is known.
     pub(crate) bootstrap_keys: Option<Vec<String>>,
+    /// Whether that backup carries the key of a CA.
+    pub(crate) has_ca: Option<bool>,
     /// Problems that do not stop backups.
     pub(crate) warnings: Vec<String>,
     /// The last good backup is dated after the clock, so `age` counts from startup.
@@ -171,6 +173,10 @@ impl BackupMetrics {
 
     pub fn set_bootstrap_keys(&self, keys: Vec<String>) {
         self.update(|status| status.bootstrap_keys = Some(keys));
+    }
+
+    pub fn set_has_ca(&self, has_ca: bool) {
+        self.update(|status| status.has_ca = Some(has_ca));
     }
 
     pub fn set_warnings(&self, warnings: Vec<String>) {

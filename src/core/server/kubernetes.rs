@@ -64,6 +64,11 @@ pub(super) fn has_api_server(store: &Store) -> Result<bool, Fault> {
     Ok(max_under(store, API_SERVERS, |_| Some(()))?.is_some())
 }
 
+/// Whether an API server has ever used the store.
+pub(super) fn has_kubernetes(store: &Store) -> Result<bool, Fault> {
+    Ok(max_under(store, SYSTEM_NAMESPACE, |_| Some(()))?.is_some())
+}
+
 /// `runtime.Unknown`, which wraps each object.
 #[derive(Message)]
 struct Envelope {

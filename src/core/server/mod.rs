@@ -73,7 +73,7 @@ mod wal_progress;
 pub(crate) use availability::PATIENCE;
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub(crate) use handle::{Health, MemberHealth};
-pub(crate) use health::{BackupPlace, Contact, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore};
+pub(crate) use health::{BackupPlace, Contact, Exposure, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore};
 pub use health::{InstalledRoster, K3sReport, UNFINISHED_COMMANDS};
 pub use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key};
 pub(crate) use kubernetes::{has_only_ephemeral_rows, lease_renewal};

@@ -120,7 +120,7 @@ check_switched() {
     check_uses external
     check_is_finished
     backup_has_token pi1 /var/lib/bramble-backups || fail "the newest backup should carry the token"
-    until_true "the only findings are advice" status_is pi1 '[.findings[].id] - ["backup-same-device", "backup-on-card", "k3s-advice"] == []'
+    until_true "the only findings are advice" status_is pi1 '[.findings[].id] - ["backup-same-device", "backup-on-card", "k3s-advice", "store-open"] == []'
     changes_nothing on pi1 "$SWITCH"
     reboot_board pi1
     check_uses external

@@ -111,7 +111,7 @@ pub fn report(dirs: &DataDir) {
     let copy = Attachments::load(&dirs.carried_files()).unwrap_or_default();
     let places = PLACES.into_iter().filter(|place| copy.iter().any(|file| file.path().starts_with(place)));
     match places.collect::<Vec<_>>().join(" and ").as_str() {
-        "" => println_escaped!("No k3s token or kubeadm PKI was found. Backups will carry them once Kubernetes is installed."),
+        "" => println_escaped!("No k3s token or kubeadm PKI was found, so the backups carry none of Kubernetes's keys."),
         _ if K3sRecord::find(&copy).is_some() => println_lossy!("The backups carry k3s's token, keys, version and settings."),
         places => println_lossy!("The backups carry {places}."),
     }

@@ -16,7 +16,7 @@ use crate::server::health::{
     Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, K3sReport, Protection, Setup, SyncCounts,
     kept_files, unfinished_commands,
 };
-use crate::server::kubernetes::{has_api_server, has_only_ephemeral_rows, has_revision_limit, stored_bootstrap};
+use crate::server::kubernetes::{has_api_server, has_kubernetes, has_only_ephemeral_rows, has_revision_limit, stored_bootstrap};
 use crate::server::message::Input;
 use crate::server::repair_log::{History, PowerCut};
 use crate::server::state::membership::Member;
@@ -195,6 +195,8 @@ impl Handle {
             // A Raft snapshot can interrupt that read, which is no fault of the disk.
             is_work_saved: is_work_saved.unwrap_or(false),
             has_api_server: has_api_server(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
+            has_kubernetes: has_kubernetes(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
+            is_auth_enabled: self.auth_enabled(),
             bootstrap_key: stored_bootstrap(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?.map(|data| data.key),
             k3s: self.shared.health.setup.is_service.then(K3sReport::read).flatten(),
             unfinished: if self.shared.health.setup.is_service { unfinished_commands() } else { Vec::new() },

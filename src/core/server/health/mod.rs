@@ -35,7 +35,7 @@ pub(crate) use protection::{BackupPlace, Protection};
 pub use roster::InstalledRoster;
 pub(crate) use roster::MovedBoard;
 pub(super) use sampled::Sampled;
-pub(crate) use setup::{Setup, VolatileStore};
+pub(crate) use setup::{Exposure, Setup, VolatileStore};
 pub(super) use syncs::RecentSyncs;
 pub(crate) use syncs::SyncCounts;
 pub use unfinished::UNFINISHED_COMMANDS;
@@ -98,6 +98,9 @@ pub(crate) struct Figures {
     pub is_work_saved: bool,
     /// A Kubernetes API server uses the store at present.
     pub has_api_server: bool,
+    /// The store holds a Kubernetes cluster, of any distribution.
+    pub has_kubernetes: bool,
+    pub is_auth_enabled: bool,
     /// Whether Kubernetes's control plane fails from revision 2^31 on. `None` if that is unknown, or still far away.
     pub has_revision_limit: Option<bool>,
     /// The key of k3s's bootstrap data, if the store has one.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::config::{CLUSTER_DIR, Config, LOOPBACK_TLS_DIR};
+use crate::config::{CLUSTER_DIR, Config, LOOPBACK_TLS_DIR, ListenAddr};
 use crate::error::Installation;
 use crate::host::{Volatility, volatility};
 
@@ -22,6 +22,7 @@ pub(crate) struct Setup {
     pub has_loopback_tls: bool,
     /// The member has kubeadm's certificates.
     pub is_kubeadm: bool,
+    pub exposure: Exposure,
     pub volatile: Option<VolatileStore>,
     /// The peers' revocation list, or else the clients'.
     pub revocation_list: Option<PathBuf>,
@@ -32,6 +33,29 @@ pub(crate) struct Setup {
     pub recipients: Option<Vec<String>>,
     /// The directory of the scheduled backups, if they go to one.
     pub backup_dir: Option<PathBuf>,
+}
+
+/// From where a client can connect without a certificate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Exposure {
+    #[default]
+    Closed,
+    Board,
+    Network,
+}
+
+impl Exposure {
+    fn of(config: &Config) -> Exposure {
+        let needs_certificate = config.client_tls.trusted_ca_file.is_some() || config.client_tls.client_cert_auth;
+        let exposures = config.listen_client_urls.iter().map(|listener| match listener.addr {
+            // A socket has the permissions of its file.
+            ListenAddr::Unix(_) => Exposure::Closed,
+            ListenAddr::Tcp(_) if listener.tls && needs_certificate => Exposure::Closed,
+            ListenAddr::Tcp(address) if address.ip().is_loopback() => Exposure::Board,
+            ListenAddr::Tcp(_) => Exposure::Network,
+        });
+        exposures.max().unwrap_or_default()
+    }
 }
 
 /// A directory of the store that does not survive a reboot.
@@ -71,6 +95,7 @@ impl Setup {
             is_managed: has_certificate_in(CLUSTER_DIR),
             has_loopback_tls: has_certificate_in(LOOPBACK_TLS_DIR),
             is_kubeadm: has_certificate_in(KUBEADM_CERTIFICATES),
+            exposure: Exposure::of(config),
             volatile: None,
             page_url: page_url(config),
             revocation_list: config.peer_tls.crl_file.as_ref().or(config.client_tls.crl_file.as_ref()).cloned(),

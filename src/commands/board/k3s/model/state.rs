@@ -246,16 +246,9 @@ fn not_installed() -> Finding {
 }
 
 fn improvement(facts: &K3sFacts) -> Option<Finding> {
-    let message = match (facts.is_open, facts.is_tuned) {
-        _ if !facts.is_sole_server() || facts.obstacle.is_some() => return None,
-        (true, true) => "Every user of this board, and every pod on its network, can read Kubernetes's Secrets: close the store.",
-        (true, false) => {
-            "Every user of this board can read Kubernetes's Secrets, and k3s holds leader elections that one server does not need: \
-             switch again, and add --low-wear for an SD card."
-        }
-        (false, _) => return None,
-    };
-    Some(finding(K3sReport::ADVICE, message, &format!("{SWITCH} --tls")))
+    let is_due = facts.is_open && !facts.is_tuned && facts.is_sole_server() && facts.obstacle.is_none();
+    let message = "k3s holds leader elections that one server does not need: switch again, and add --low-wear for an SD card.";
+    is_due.then(|| finding(K3sReport::ADVICE, message, &format!("{SWITCH} --tls")))
 }
 
 /// A finding about k3s.

@@ -53,8 +53,10 @@ const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[
     protection::certificates,
     protection::backups,
     restore::token,
+    restore::ca,
     restore::off_board,
     secrets::mixed_encryption,
+    secrets::open_store,
     cluster::versions,
     cluster::size,
 ];

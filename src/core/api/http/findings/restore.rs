@@ -1,4 +1,4 @@
-//! Checks that a restore would work after the loss of a board: some backups leave it, and they carry k3s's token.
+//! Checks that a restore would work after the loss of a board: some backups leave it, and they carry Kubernetes's keys.
 
 use super::Severity::{Note, Warning};
 use super::{Finding, backup_command, client_command};
@@ -27,6 +27,15 @@ fn is_carried_elsewhere(health: &Health, key: &String) -> bool {
     let needs_off_board = health.members.iter().any(|member| member.id == health.own && is_off_board(member));
     let as_safe = health.members.iter().filter(|member| is_off_board(member) || !needs_off_board);
     as_safe.flat_map(|member| &member.contact.protection).any(|report| report.bootstrap_keys.contains(key))
+}
+
+/// k3s keeps its CAs in the store. Elsewhere this is a note, because the owner may have a copy.
+pub fn ca(health: &Health) -> Vec<Finding> {
+    let is_needed = health.figures.has_kubernetes && health.figures.bootstrap_key.is_none();
+    let is_missing = health.backups.as_ref().is_some_and(|backups| backups.has_ca == Some(false));
+    let message = "The backups lack Kubernetes's CA and service account key, without which a restored cluster rejects every \
+                   kubeconfig and token: keep a copy of its PKI directory off this board.";
+    Vec::from_iter((is_needed && is_missing).then(|| Finding::new("backup-lacks-ca", Note, message)))
 }
 
 pub fn off_board(health: &Health) -> Vec<Finding> {

@@ -1,8 +1,8 @@
 //! Checks who can read the data.
 
-use super::Severity::Warning;
+use super::Severity::{Note, Warning};
 use super::{Finding, backup_command, client_command};
-use crate::server::{BackupPlace, Health, MemberHealth};
+use crate::server::{BackupPlace, Exposure, Health, MemberHealth};
 
 /// Every member's backups hold the same Secrets, so one plain copy defeats the encryption of the others.
 pub fn mixed_encryption(health: &Health) -> Vec<Finding> {
@@ -27,4 +27,19 @@ pub fn mixed_encryption(health: &Health) -> Vec<Finding> {
     };
     let message = format!("The backups of {exposed} leave the board unencrypted, unlike those of {encrypting}: {advice}.");
     vec![Finding::new("backup-unencrypted", Warning, message).run(command)]
+}
+
+pub fn open_store(health: &Health) -> Vec<Finding> {
+    if !health.figures.has_kubernetes || health.figures.is_auth_enabled {
+        return Vec::new();
+    }
+    let readers = match health.setup.exposure {
+        Exposure::Closed => return Vec::new(),
+        Exposure::Board => "Every user of this board, and every pod on its network,",
+        Exposure::Network => "Everyone who can reach this board",
+    };
+    let is_switched = health.figures.k3s.as_ref().is_some_and(|k3s| k3s.state == "switched");
+    let is_sole_k3s = is_switched && health.members.len() == 1 && health.setup.exposure == Exposure::Board;
+    let message = format!("{readers} can read Kubernetes's Secrets: require a client certificate.");
+    vec![Finding::new("store-open", Note, message).run(is_sole_k3s.then(|| "sudo bramble k3s switch --tls".to_owned()))]
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
-use crate::server::{BackupPlace, InstalledRoster, MemberHealth, PowerCut, Setup};
+use crate::server::{BackupPlace, Exposure, InstalledRoster, MemberHealth, PowerCut, Setup};
 
 /// A cluster that `bramble cluster` set up, in which the members named in `dead` are unreachable.
 fn cluster(names: &[&str], dead: &[&str]) -> Health {
@@ -214,5 +214,27 @@ fn plain_backups_are_reported_if_they_leave_the_board_beside_encrypted_ones() {
         report.is_encrypted = other;
         let command = find(&health, "backup-unencrypted").map(|finding| finding.command.unwrap());
         assert_eq!(command.as_deref(), is_reported.then_some("sudo bramble backup --recipient age1a"), "{other:?}, {place:?}");
+    }
+}
+
+#[test]
+fn safeguards_follow_from_the_contents_of_the_store() {
+    type Change = fn(&mut Health);
+    let cases: [(Change, [bool; 2]); 7] = [
+        (|_| {}, [true, true]),
+        (|health| health.figures.has_kubernetes = false, [false, false]),
+        (|health| health.figures.is_auth_enabled = true, [false, true]),
+        (|health| health.setup.exposure = Exposure::Closed, [false, true]),
+        (|health| health.figures.bootstrap_key = Some("k3s".into()), [true, false]),
+        (|health| health.backups.as_mut().unwrap().has_ca = Some(true), [true, false]),
+        (|health| health.backups = None, [true, false]),
+    ];
+    for (change, expected) in cases {
+        let mut health = cluster(&["a"], &[]);
+        health.figures.has_kubernetes = true;
+        health.setup.exposure = Exposure::Board;
+        health.backups.get_or_insert_default().has_ca = Some(false);
+        change(&mut health);
+        assert_eq!(["store-open", "backup-lacks-ca"].map(|id| find(&health, id).is_some()), expected);
     }
 }
