@@ -93,13 +93,21 @@ pub struct Identities {
 impl Identities {
     /// Reads files in the format of `age-keygen`. No error repeats their contents.
     pub fn read(files: &[PathBuf]) -> Result<Identities, Fault> {
-        let mut identities = Identities::default();
-        for path in files {
-            let Identities { keys, recipients } = read_identity_file(path)?;
-            identities.keys.extend(keys);
-            identities.recipients.extend(recipients);
-        }
-        Ok(identities)
+        Ok(Identities::parse(&Identities::read_text(files)?).unwrap_or_default())
+    }
+
+    /// Checks `files` as [`Identities::read`] does, and returns their keys for [`Identities::parse`] in another process.
+    pub fn read_text(files: &[PathBuf]) -> Result<String, Fault> {
+        files.iter().map(|path| read_identity_file(path)).collect()
+    }
+
+    /// `None` unless `text` is a valid identity file with at least one key.
+    pub fn parse(text: &str) -> Option<Identities> {
+        let parsed = IdentityFile::from_buffer(text.as_bytes()).ok()?;
+        let mut public = Vec::new();
+        parsed.write_recipients_file(&mut public).ok()?;
+        let recipients = String::from_utf8_lossy(&public).lines().map(|key| Recipient(key.to_owned())).collect();
+        Some(Identities { keys: parsed.into_identities().ok()?, recipients })
     }
 
     /// The public keys.
@@ -142,7 +150,7 @@ fn corrupt_header(error: DecryptError) -> OpenError {
     OpenError::Unusable(Fault::new(format!("the encrypted file is truncated or corrupt: {error}")))
 }
 
-fn read_identity_file(path: &Path) -> Result<Identities, Fault> {
+fn read_identity_file(path: &Path) -> Result<String, Fault> {
     if path.to_string_lossy().contains("AGE-SECRET-KEY-") {
         return Err(Fault::new("--identity takes the name of a file that holds the secret key, not the key itself"));
     }
@@ -152,20 +160,14 @@ fn read_identity_file(path: &Path) -> Result<Identities, Fault> {
              a passphrase"
         ))
     };
-    let parsed = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_IDENTITY_BYTES))).and_then(|text| {
-        // An editor or a password manager may have added a byte order mark or spaces, which the library rejects.
-        let trimmed: String = text.trim_start_matches('\u{feff}').lines().flat_map(|line| [line.trim(), "\n"]).collect();
-        IdentityFile::from_buffer(trimmed.as_bytes())
-    });
-    let parsed = parsed.map_err(|error| match error.kind() {
+    let text = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_IDENTITY_BYTES)));
+    let text = text.map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => not_identity(),
         _ => Fault::io("read the identity file", path, &error),
     })?;
-    let mut public = Vec::new();
-    // This fails if there is no key.
-    parsed.write_recipients_file(&mut public).map_err(|_| not_identity())?;
-    let recipients = String::from_utf8_lossy(&public).lines().map(|key| Recipient(key.to_owned())).collect();
-    Ok(Identities { keys: parsed.into_identities().map_err(|_| not_identity())?, recipients })
+    // An editor or a password manager may have added a byte order mark or spaces, which the library rejects.
+    let trimmed: String = text.trim_start_matches('\u{feff}').lines().flat_map(|line| [line.trim(), "\n"]).collect();
+    if Identities::parse(&trimmed).is_some() { Ok(trimmed) } else { Err(not_identity()) }
 }
 
 #[cfg(test)]
@@ -185,6 +187,6 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = include_str!("../../../tests/compat/fixtures/age-identity.txt").replace('\n', " \r\n\t");
         std::fs::write(&file, format!("\u{feff}{text}")).unwrap();
-        assert_eq!(read_identity_file(file.path()).unwrap().keys.len(), 1);
+        assert_eq!(Identities::read(&[file.path().to_owned()]).unwrap().keys.len(), 1);
     }
 }
