@@ -56,7 +56,7 @@ pub fn remove_partial_files(dir: &Path, member: &str) -> Result<(), Fault> {
 fn names(dir: &Path) -> Result<Vec<String>, Fault> {
     // The directory is never created: under a missing mount, backups would land on the disk that they should protect.
     retry_as_owner(dir, || OsDisk.list(dir)).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Fault::new(format!("{} does not exist: mount or create it", dir.display())),
+        io::ErrorKind::NotFound => Fault::new(format!("{} does not exist: mount its disk, or correct the path", dir.display())),
         _ => Fault::io("list", dir, &error),
     })
 }

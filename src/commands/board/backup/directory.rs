@@ -104,7 +104,7 @@ fn give(path: &Path, owner: Owner) {
 fn resolve(given: &Path) -> Result<PathBuf> {
     let within_parent = || Some(fs::canonicalize(parent(given)).ok()?.join(given.file_name()?));
     let path = fs::canonicalize(given).ok().or_else(within_parent);
-    path.ok_or_else(|| failure(format!("{} does not exist", parent(given).display())).hint("mount or create it"))
+    path.ok_or_else(|| failure(format!("{} does not exist", parent(given).display())).hint("mount its disk, or correct the path"))
 }
 
 /// Whether the service may own `dir`: it is missing, it has backups and nothing else, or it is an empty [`SUBDIRECTORY`].

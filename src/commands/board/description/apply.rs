@@ -24,7 +24,7 @@ use crate::board::k3s::model::{Datastore, Fit, Installation, K3sRecord, Role, Se
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::machine::service::Service;
-use crate::board::machine::service::tuning::{Tuning, setting_name};
+use crate::board::machine::service::tuning::Tuning;
 use crate::terminal::{Plan, Result, failure};
 
 /// The way in which an attached file is restored.
@@ -245,7 +245,7 @@ impl Files {
                 [(tuning.tls, " --tls"), (tuning.low_wear, " --low-wear")].map(|(is_on, flag)| if is_on { flag } else { "" });
             returning.push(format!("the settings of `k3s switch{}`", flags.concat()));
         }
-        returning.extend(self.variables.iter().map(|(name, value)| format!("your {} ({value})", setting_name(name))));
+        returning.extend(self.variables.iter().map(|(name, value)| format!("{name}={value}")));
         let mut renamed = paths(|action| matches!(action, FileAction::Replace));
         renamed.extend(self.outdated.iter().map(|dir| dir.display().to_string()));
         let saved = paths(|action| matches!(action, FileAction::Extract));

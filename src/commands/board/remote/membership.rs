@@ -249,8 +249,8 @@ fn announce(step: &MemberChange) -> Result<()> {
             println_escaped!("Removing the dead member {name} ({id:x}).");
         }
         MemberChange::Dismiss(member) => println_escaped!("Removing the member {} ({:x}).", member.name, member.id),
-        MemberChange::AddLearner(url) => println_escaped!("Adding {url} as a learner."),
-        MemberChange::Promote(_) => println_lossy!("Promoting the learner when it has caught up."),
+        MemberChange::AddLearner(url) => println_escaped!("Adding {url} to the cluster."),
+        MemberChange::Promote(_) => println_lossy!("Waiting until the new member has copied the data."),
     }
     Ok(())
 }

@@ -153,7 +153,10 @@ impl Outage {
     }
 
     fn print(&self) {
-        eprintln_lossy!("{}", escape::text(&self.error));
+        // A service that is off on purpose refuses connections, which is no news.
+        if self.diagnosis.is_empty() || self.diagnosis.iter().any(Finding::is_problem) {
+            eprintln_lossy!("{}", escape::text(&self.error));
+        }
         for problem in &self.diagnosis {
             eprintln_lossy!("{}", wrap_for(stderr(), &problem.to_string(), LABEL_WIDTH));
         }

@@ -98,7 +98,10 @@ impl Timeline {
             )
         };
         let flags = Vec::from_iter(options.iter().map(describe)).join(", or ");
-        Err(Fault::new(format!("several histories could be meant. Choose one with {flags}")))
+        // The lineage, which links the histories, is encrypted with its backup.
+        let needs_identity = self.chains.iter().any(|chain| chain.full.is_encrypted && chain.lineage.is_none());
+        let remedy = if needs_identity { "Add --identity FILE, because backups are encrypted, or choose" } else { "Choose" };
+        Err(Fault::new(format!("several histories could be meant. {remedy} one with {flags}")))
     }
 
     /// Replays `choice`, or as much of it as is intact. An error says nothing about the backups, so it is no reason to use older ones.

@@ -64,7 +64,7 @@ impl MovedBoard {
         let problem = format!("This board no longer has the address {old}, at which the members and Kubernetes look for it");
         let Some(new) = new else { return (format!("{problem}: check its network."), "ip address".to_owned()) };
         let message = format!(
-            "{problem}: give that address back, or run this where you keep the cluster's folders, adding NAME=ADDRESS for any \
+            "{problem}: give that address back, or run this where you keep the directory bramble-cluster, adding NAME=ADDRESS for any \
              other board that has moved."
         );
         (message, format!("bramble cluster move {name}={new} --ssh"))

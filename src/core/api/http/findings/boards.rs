@@ -41,7 +41,7 @@ pub fn roster(health: &Health) -> Vec<Finding> {
     let absent = absent.map(|(name, address)| {
         let message = format!(
             "Board {name} is in the roster but not in the cluster: if it is new or was removed, run `{SYNC}` where you keep the \
-             cluster's folders; after a recovery or a restore, switch on one such board at a time and rejoin it."
+             directory bramble-cluster; after a recovery or a restore, switch on one such board at a time and rejoin it."
         );
         let rejoin = format!("ssh -t {address} sudo bramble cluster rejoin {}", roster.this);
         Finding::new("board-not-member", Warning, message).run(is_plain_word(&roster.this).then_some(rejoin))

@@ -22,7 +22,7 @@ use crate::server::Health;
 use crate::time_text::span;
 
 /// Introduces a command that needs the CA's directory, which is on no board.
-const AT_THE_FOLDERS: &str = "run this where you keep the cluster's folders";
+const AT_THE_FOLDERS: &str = "run this where you keep the directory bramble-cluster";
 
 /// All checks. Findings of equal severity keep this order.
 const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[

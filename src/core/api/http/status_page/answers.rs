@@ -71,7 +71,7 @@ fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let health = &status.health;
     if health.voters().any(|voter| voter.id != health.own && voter.contact.is_working()) {
         return match health.failure_tolerance() {
-            0 => answer(Degraded, "The quorum", "Kubernetes would stop, but another member has the data."),
+            0 => answer(Degraded, "Kubernetes's API", "Kubernetes would stop, but another member has the data."),
             _ => answer(Healthy, "Nothing", "The other members would carry on. Files in volumes are not replicated."),
         };
     }
@@ -144,7 +144,7 @@ mod tests {
             (|health| health.figures.has_api_server = false, ["Not in use", "The last 9 s", "No sign of trouble"]),
             (|health| health.leader = None, ["No", "The last 9 s", "No sign of trouble"]),
             (|health| health.backups.as_mut().unwrap().shares_device = true, ["Yes", "Everything", "No sign of trouble"]),
-            (|health| health.members.push(member(2, "pi2")), ["Yes", "The quorum", "No sign of trouble"]),
+            (|health| health.members.push(member(2, "pi2")), ["Yes", "Kubernetes's API", "No sign of trouble"]),
             (|health| health.members.extend([member(2, "pi2"), member(3, "pi3")]), ["Yes", "Nothing", "No sign of trouble"]),
             (|health| health.integrity.errors = vec!["a page".into()], ["In doubt", "The last 9 s", "Corrupt data"]),
         ];
