@@ -21,8 +21,6 @@ use crate::terminal::Result;
 
 /// `bramble-files.path` watches the same paths.
 const PLACES: [&str; 4] = [TOKEN, NODE_PASSWORD, CONFIG_DIR, KUBEADM_PKI];
-/// Marks the entries of `ETCD_BACKUP_INCLUDE` by which release 0.3.0 passed these files.
-const CREDENTIAL_MARK: &str = "=backup-file-";
 /// How long the files must stay unchanged. An installation writes many, and a backup for each would push the older ones out.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// How long an unsettled k3s is awaited. After that, the timer takes over.
@@ -115,11 +113,6 @@ pub fn report(dirs: &DataDir) {
         _ if K3sRecord::find(&copy).is_some() => println_lossy!("The backups carry k3s's token, keys, version and settings."),
         places => println_lossy!("The backups carry {places}."),
     }
-}
-
-/// The entries of `ETCD_BACKUP_INCLUDE` that the operator has added.
-pub fn other_includes(list: &str) -> String {
-    list.split(',').filter(|entry| !entry.contains(CREDENTIAL_MARK)).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]

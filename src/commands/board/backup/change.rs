@@ -44,8 +44,7 @@ impl Change {
     pub fn new(service: &Service, destination: Option<Destination>, recipients: &str) -> Result<Change> {
         service.check_uses_variables()?;
         let mounts = Mounts::current()?;
-        let includes = carried::other_includes(service.variable("ETCD_BACKUP_INCLUDE").unwrap_or_default());
-        let settings = BackupSettings::new(destination.as_ref(), recipients, includes, &mounts)?;
+        let settings = BackupSettings::new(destination.as_ref(), recipients, &mounts)?;
         Ok(Change { destination, members: Vec::new(), recipients: recipients.to_owned(), settings, mounts })
     }
 

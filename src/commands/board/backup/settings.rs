@@ -52,10 +52,10 @@ pub struct BackupSettings {
 }
 
 impl BackupSettings {
-    /// Without a destination, the settings turn backups off. `recipients` and `includes` are separated by commas.
-    pub fn new(destination: Option<&Destination>, recipients: &str, includes: String, mounts: &Mounts) -> Result<BackupSettings> {
+    /// Without a destination, the settings turn backups off. `recipients` is separated by commas.
+    pub fn new(destination: Option<&Destination>, recipients: &str, mounts: &Mounts) -> Result<BackupSettings> {
         let mut variables = BTreeMap::from(CLEARED.map(|name| (name, String::new())));
-        variables.extend([("ETCD_BACKUP_RECIPIENT", recipients.to_owned()), ("ETCD_BACKUP_INCLUDE", includes)]);
+        variables.insert("ETCD_BACKUP_RECIPIENT", recipients.to_owned());
         variables.extend(destination.map(Destination::variables).transpose()?.unwrap_or_default());
         let ca =
             variables.get("AWS_CA_BUNDLE").filter(|file| !file.is_empty()).map(|file| read_ca(Path::new(file))).transpose()?;
