@@ -111,7 +111,9 @@ impl Change {
         println_escaped!("Scheduled backups now go to {destination}. {log}");
         carried::report(&service.config.dirs());
         match self.recipients.is_empty() {
-            false => println_escaped!("They are encrypted. Keep the secret key off this board: no restore works without it."),
+            false => {
+                println_escaped!("This board encrypts them. Keep the secret key off this board: no restore works without it.")
+            }
             true => println_escaped!("They are not encrypted, and hold every Secret. To encrypt them, add --recipient."),
         }
         warn_of_shared_device(destination, &service.config.data_dir);

@@ -36,7 +36,7 @@ pub fn save_stopped(dir: &Path) -> Result<()> {
     let includes = config.backups.as_ref().map_or(&[][..], |backups| backups.includes());
     let (attachments, warnings) = read_includes(&dirs.carried_files(), includes);
     print_lines("Warning: ", &warnings);
-    let recipients = service.variable("ETCD_BACKUP_RECIPIENT").into_iter().flat_map(|list| list.split(',')).map(str::parse);
+    let recipients = service.recipients().split_terminator(',').map(str::parse);
     let recipients: Vec<Recipient> = recipients.collect::<Result<_, String>>().map_err(failure)?;
 
     let mut earlier = Destination::Directory(DEFAULT_BACKUP_DIR.into()).backups().unwrap_or_default();

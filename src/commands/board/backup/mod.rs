@@ -6,6 +6,7 @@
 //! directory.rs  makes a directory writable for the service
 //! settings.rs   the service's backup settings, which are tried before they are kept
 //! carried.rs    the copy of the description that backups carry
+//! remaining.rs  names the boards and files that a change of the encryption has not reached
 //! resume.rs     continues the backups of a lost card
 //! discard.rs    moves the backups of a discarded store aside
 //! last.rs       the backup that a purge leaves
@@ -19,6 +20,7 @@ mod directory;
 mod discard;
 mod last;
 mod plan;
+mod remaining;
 mod resume;
 mod settings;
 
@@ -103,7 +105,8 @@ impl BackupArgs {
     fn change(&self, service: &Service, operation: &Operation) -> Result<()> {
         // Encryption ends only on request, so it also outlasts --off.
         let recipients = match &self.recipient[..] {
-            [] if !self.no_encryption => service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default().to_owned(),
+            [] if self.off => service.recipients().to_owned(),
+            [] if !self.no_encryption => service.encryption().recipients()?.to_owned(),
             given => given.join(","),
         };
         let change = match self.destination.first() {
@@ -116,14 +119,27 @@ impl BackupArgs {
         };
         let activation = change.plan(service)?;
         let action = change.destination.as_ref().map_or("turn backups off".into(), |place| format!("send backups to {place}"));
-        let mut plan = Plan::new(format!("Plan: {action}, {} a restart.", if activation.restarts { "with" } else { "without" }));
+        let encrypted = if recipients.is_empty() || self.off { "" } else { ", encrypted" };
+        let mut plan =
+            Plan::new(format!("Plan: {action}{encrypted}, {} a restart.", if activation.restarts { "with" } else { "without" }));
         if operation.consent.dry_run
             && let Some(destination) = &change.destination
         {
             plan.say(change::describe_log(destination, plan::log_interval(destination)));
         }
         plan.risks.clone_from(&activation.risks);
-        if operation.agree(&plan)? { change.apply(service, &activation) } else { Ok(()) }
+        if operation.agree(&plan)? {
+            change.apply(service, &activation)?;
+            if self.no_encryption || !self.recipient.is_empty() {
+                remaining::print_boards(service, &recipients);
+            }
+            if let Some(destination) = &change.destination
+                && !recipients.is_empty()
+            {
+                remaining::print_plain_files(destination);
+            }
+        }
+        Ok(())
     }
 }
 

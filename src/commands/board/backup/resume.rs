@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, thread};
 
-use bramble_core::backup::{BackupFile, Destination, Recipient, SUBDIRECTORY};
+use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY};
 use bramble_core::escape::shell_word;
 
 use super::change::Change;
@@ -16,6 +16,7 @@ use crate::board::machine::access::check_can_enter;
 use crate::board::machine::mounts::{Mount, Mounts};
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::Service;
+use crate::board::machine::service::encryption::Encryption;
 use crate::terminal::{CommandError, Plan, Result, failure};
 
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.
@@ -34,12 +35,11 @@ pub enum Resumption {
 }
 
 impl Resumption {
-    /// Plans to continue after a backup in a destination. `public_keys` are those of the identities that can read it, and
-    /// `recorded` is the target that it describes.
+    /// Plans to continue after a backup in a destination. `recorded` is the target that it describes.
     pub fn plan(
         service: &Service,
         earlier: Option<(&Destination, &BackupFile)>,
-        public_keys: &[Recipient],
+        encryption: &Encryption,
         recorded: &BackupTarget,
     ) -> Resumption {
         // The trial of an interrupted run would end with the next reboot.
@@ -51,14 +51,8 @@ impl Resumption {
                 recorded.destination.as_ref().map(|place| failure(format!("they used to go to {place}"))),
             );
         };
-        let known = Vec::from_iter(public_keys.iter().map(Recipient::to_string));
-        let is_readable = recorded.recipients.split(',').any(|key| known.iter().any(|own| own == key));
-        let public_keys = if is_readable { recorded.recipients.clone() } else { known.join(",") };
-        let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or(if backup.is_encrypted { &public_keys } else { "" });
-        if backup.is_encrypted && recipients.is_empty() {
-            return Resumption::Impossible(Some(failure("they were encrypted, so they need --recipient")));
-        }
-        match Change::to(service, destination.clone(), recipients, vec![service.config.name.clone(), backup.member.clone()]) {
+        let members = vec![service.config.name.clone(), backup.member.clone()];
+        match encryption.recipients().and_then(|recipients| Change::to(service, destination.clone(), recipients, members)) {
             Ok(Change { destination: Some(Destination::Directory(dir)), .. }) if dir == Path::new(DEFAULT_BACKUP_DIR) => {
                 Resumption::Impossible(None)
             }
@@ -69,9 +63,10 @@ impl Resumption {
 
     /// Plans to send the backups to the place that had k3s's snapshots.
     pub fn after_snapshots(service: &Service, destination: Destination) -> Resumption {
-        let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
+        let encryption = service.encryption();
         let access = if let Destination::Directory(dir) = &destination { check_can_enter(dir) } else { Ok(()) };
-        match access.and_then(|()| Change::to(service, destination, recipients, vec![service.config.name.clone()])) {
+        match access.and_then(|()| Change::to(service, destination, encryption.recipients()?, vec![service.config.name.clone()]))
+        {
             Ok(change) => Resumption::Possible(Box::new(change)),
             Err(error) => Resumption::Impossible(Some(error)),
         }
@@ -79,15 +74,19 @@ impl Resumption {
 
     /// Plans the backups of a board that has joined a cluster. It prefers the bucket of a `peer`, then a disk with backups
     /// under this board's names, `members`, and then the peer's directory, if this board has a disk or a share mounted there.
-    pub fn like_peer(service: &Service, members: Vec<String>, peer: Option<Destination>, recipients: &str) -> Result<Resumption> {
+    pub fn like_peer(
+        service: &Service,
+        members: Vec<String>,
+        peer: Option<Destination>,
+        encryption: &Encryption,
+    ) -> Result<Resumption> {
         if !service.has_default_backups() && !settings::is_first_trial() {
             return Ok(Resumption::Settled);
         }
         let refused = |why: String| Ok(Resumption::Impossible(Some(failure(why))));
-        let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or(recipients);
         let destination = match (peer, find_on_disks(&members)?) {
             (Some(bucket @ Destination::Bucket(_)), _) => bucket,
-            (_, Some((dir, backup))) if backup.is_encrypted && recipients.is_empty() => {
+            (_, Some((dir, backup))) if backup.is_encrypted && *encryption == Encryption::Off => {
                 return refused(format!("those in {} were encrypted, so they need --recipient", dir.display()));
             }
             (_, Some((dir, _))) => Destination::Directory(dir),
@@ -95,9 +94,10 @@ impl Resumption {
                 return refused(format!("the other board's go to {}, where this one has no disk", dir.display()));
             }
             (Some(directory), None) => directory,
+            (None, None) if members.len() > 1 => return refused(format!("no mounted disk has backups of {}", members[0])),
             (None, None) => return Ok(Resumption::Settled),
         };
-        Ok(match Change::to(service, destination, recipients, members) {
+        Ok(match encryption.recipients().and_then(|recipients| Change::to(service, destination, recipients, members)) {
             Ok(change) => Resumption::Possible(Box::new(change)),
             Err(error) => Resumption::Impossible(Some(error)),
         })
@@ -113,9 +113,7 @@ impl Resumption {
         if let Resumption::Possible(change) = self
             && let Some(destination) = &change.destination
         {
-            let encryption =
-                if change.recipients.is_empty() { String::new() } else { format!(", encrypted for {}", change.recipients) };
-            plan.say(format!("Backups will resume to {destination}{encryption}. If this is only a rehearsal, add --no-resume."));
+            plan.say(format!("Backups will resume to {destination}. If this is only a rehearsal, add --no-resume."));
         }
     }
 
@@ -137,24 +135,18 @@ impl Resumption {
 
 /// Finds the earlier backups of `member` on the mounted disks, and makes the next start continue them. Otherwise prints what they
 /// need. It restarts nothing.
-pub fn resume_on_new_card(service: &Service, member: &str) {
+pub fn resume_on_new_card(service: &Service, member: &str, encryption: &Encryption) {
     if service.has_default_backups()
-        && let Err(why) = resume_found(service, member)
+        && let Err(why) = resume_found(service, member, encryption)
     {
-        if service.boards.is_none() {
-            return report_not_resumed(Some(why));
-        }
-        println_escaped!("Backups stay on this card: {why}.");
-        println_lossy!(
-            "Unless a later line says where they go, name a mounted disk or a bucket, as in: sudo bramble backup /mnt/usb"
-        );
+        report_not_resumed(Some(why));
     }
 }
 
-fn resume_found(service: &Service, member: &str) -> Result<()> {
+fn resume_found(service: &Service, member: &str, encryption: &Encryption) -> Result<()> {
     let newest = find_on_disks(&[member.to_owned()])?;
     let (dir, backup) = newest.ok_or_else(|| failure(format!("no mounted disk has backups of {member}")))?;
-    let recipients = service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default();
+    let recipients = encryption.recipients()?;
     let word = shell_word(&dir);
     if backup.is_encrypted && recipients.is_empty() {
         println_escaped!(

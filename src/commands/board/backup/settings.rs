@@ -15,6 +15,7 @@ use crate::board::machine::access::{check_value, unit_text};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{BACKUP_DROP_IN, BACKUP_VARIABLES, TRIAL_DROP_IN, TRIAL_VARIABLES};
+use crate::board::machine::service::encryption::RECIPIENTS;
 use crate::board::machine::service::{Restart, Service, reload_units};
 use crate::board::operation::pending::is_on_trial;
 use crate::terminal::{CommandError, Result, failure};
@@ -55,7 +56,7 @@ impl BackupSettings {
     /// Without a destination, the settings turn backups off. `recipients` is separated by commas.
     pub fn new(destination: Option<&Destination>, recipients: &str, mounts: &Mounts) -> Result<BackupSettings> {
         let mut variables = BTreeMap::from(CLEARED.map(|name| (name, String::new())));
-        variables.insert("ETCD_BACKUP_RECIPIENT", recipients.to_owned());
+        variables.insert(RECIPIENTS, recipients.to_owned());
         variables.extend(destination.map(Destination::variables).transpose()?.unwrap_or_default());
         let ca =
             variables.get("AWS_CA_BUNDLE").filter(|file| !file.is_empty()).map(|file| read_ca(Path::new(file))).transpose()?;
@@ -129,9 +130,9 @@ impl BackupSettings {
     }
 }
 
-/// Whether there are trial settings, and no others.
+/// Whether there are trial settings, and no kept destination.
 pub fn is_first_trial() -> bool {
-    is_on_trial() && !Path::new(KEPT.drop_in).exists()
+    is_on_trial() && !folder::read(Path::new(KEPT.variables)).is_ok_and(|text| text.contains("ETCD_BACKUP_DIR="))
 }
 
 /// Ends a trial, and restarts the service with the kept settings.

@@ -12,6 +12,7 @@ use super::variables::{MEMORY_LIMIT, is_among};
 use crate::board::k3s::model::config::{DEFAULT_FILE, setting_of_variable, split_flag};
 use crate::board::k3s::model::files::{CONFIG_DIR, DEFAULT_SERVER_DIR, is_node_identity, named_by_files, named_by_settings};
 use crate::board::k3s::model::{K3sRecord, Settings, record};
+use crate::board::machine::service::encryption::Encryption;
 use crate::terminal::Result;
 
 /// k3s's settings that hold a board's addresses.
@@ -35,6 +36,8 @@ pub struct Description {
     pub files: Vec<Attachment>,
     pub k3s: Option<K3sRecord>,
     pub service: ServiceRecord,
+    /// The encryption of the store's backups.
+    pub encryption: Encryption,
     /// Whether any node password among the files is known to be this node's.
     pub is_same_node: bool,
     /// The names of the settings that the adaptation has removed.
@@ -45,10 +48,12 @@ impl Description {
     /// Parses the carried files.
     pub fn of(carried: &[Attachment]) -> Description {
         let is_record = |file: &Attachment| [record::PATH, service::PATH].iter().any(|path| file.path() == Path::new(path));
+        let service = ServiceRecord::find(carried);
         Description {
             files: carried.iter().filter(|file| !is_record(file)).cloned().collect(),
             k3s: K3sRecord::find(carried),
-            service: ServiceRecord::find(carried),
+            encryption: Encryption::of(&service.backups.recipients),
+            service,
             ..Description::default()
         }
     }

@@ -24,6 +24,7 @@ use crate::board::k3s::model::{Datastore, Fit, Installation, K3sRecord, Role, Se
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::machine::service::Service;
+use crate::board::machine::service::encryption::Inheritance;
 use crate::board::machine::service::tuning::Tuning;
 use crate::terminal::{Plan, Result, failure};
 
@@ -59,6 +60,7 @@ pub struct Files {
     /// The records, and k3s's files if their token fits the state. Its backups go on carrying them, whether they are put back or not.
     carried: Vec<Attachment>,
     lacks_token: bool,
+    encryption: Inheritance,
 }
 
 impl Files {
@@ -90,6 +92,7 @@ impl Files {
         let own = Installation::read().map(|k3s| k3s.tokens(&[])).unwrap_or_default();
         let lacks_token = own.fit(key_of(state.bootstrap), true) == Fit::Lost;
         let mut plan = Files { lacks_token, carried: files_to_carry(state)?, ..Files::default() };
+        plan.encryption = Inheritance::plan(service, &state.description.encryption)?;
         let has_same_token = own.file == Tokens::of_carried(&state.description.files).carried;
         let is_set_up = match state.description.k3s {
             Some(_) => service.tuning.is_present(),
@@ -112,6 +115,7 @@ impl Files {
     /// The plan for a board that has joined the state's cluster. With `k3s`, that is to become a server.
     pub fn for_member(k3s: Option<&Installation>, service: &Service, state: Incoming<'_>) -> Result<Files> {
         let mut plan = Files { carried: files_to_carry(state)?, ..Files::default() };
+        plan.encryption = Inheritance::plan(service, &state.description.encryption)?;
         plan.plan_service(service, state.description)?;
         if let Some(k3s) = k3s {
             plan.plan_k3s(k3s, service, state, true)?;
@@ -267,6 +271,7 @@ impl Files {
         if self.left_out.contains("data-dir") {
             plan.say(format!("If you set data-dir, first run: sudo cp -a {DEFAULT_SERVER_DIR} DATA_DIR/"));
         }
+        self.encryption.describe(plan);
         if self.lacks_token {
             plan.say(format!(
                 "Warning: k3s's token is missing or does not fit this state, so k3s will not start on it. Afterwards, copy the token \
@@ -277,6 +282,7 @@ impl Files {
 
     /// Writes the files, and the settings of the service's next start.
     pub fn put_back(&self) -> Result<()> {
+        self.encryption.write()?;
         variables::append(&self.variables)?;
         if let Some(tuning) = &self.tuning {
             tuning.write()?;

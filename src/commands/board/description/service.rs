@@ -51,7 +51,7 @@ impl ServiceRecord {
         let (portable, others): (BTreeMap<_, _>, _) =
             variables::of_owner(service)?.into_iter().partition(|(name, value)| variables::is_portable(name, value));
         let destination = service.config.backups.as_ref().map(Destination::of);
-        let present = BackupTarget::new(destination.as_ref(), service.variable("ETCD_BACKUP_RECIPIENT").unwrap_or_default());
+        let present = BackupTarget::new(destination.as_ref(), service.recipients());
         Ok(ServiceRecord {
             variables: portable,
             left_out: others.into_keys().collect(),

@@ -14,6 +14,7 @@ use crate::board::machine::paths::{
     BACKUP_DROP_IN, CLUSTER_DROP_IN, FOUNDING_SETTINGS, OWNERS_VARIABLES, TRIAL_DROP_IN, TUNING_DROP_IN,
 };
 use crate::board::machine::service::Service;
+use crate::board::machine::service::encryption::RECIPIENTS;
 use crate::board::machine::service::tuning::{METRICS, Tuning};
 use crate::terminal::Result;
 
@@ -127,8 +128,11 @@ pub fn append(variables: &BTreeMap<String, String>) -> Result<()> {
     folder::write_with_mode(path, lines.concat().as_bytes(), fs::metadata(path).map_or(0o644, |file| file.mode() & 0o777))
 }
 
-/// Whether the running server has started without one of its portable variables.
+/// Whether the running server has started without one of its portable variables, or without its recipients.
 pub fn is_restart_due(service: &Service) -> Result<bool> {
     let running = service.found.process_environment()?;
-    Ok(service.environment.iter().any(|(name, value)| is_portable(name, value) && running.get(name) != Some(value)))
+    Ok(service
+        .environment
+        .iter()
+        .any(|(name, value)| (is_portable(name, value) || name == RECIPIENTS) && running.get(name) != Some(value)))
 }

@@ -133,7 +133,7 @@ impl DiskArgs {
         })?;
         files.put_back()?;
         if matches!(step, DiskAction::Adopt | DiskAction::AdoptInstead) {
-            resume_on_new_card(service, member_name(disk).unwrap_or(&service.config.name));
+            resume_on_new_card(service, member_name(disk).unwrap_or(&service.config.name), &Service::inspect()?.encryption());
         }
         steps::commit(place, service, &present)
     }

@@ -141,6 +141,11 @@ pub fn records(targets: &[Target], tls: &Tls) -> Vec<Record> {
     in_parallel(targets, &fetch).into_iter().flatten().collect()
 }
 
+/// The status page of each target that responds, in JSON.
+pub fn status_pages(targets: &[Target], tls: &Tls) -> Vec<Option<Bytes>> {
+    in_parallel(targets, &|target| http(&mut connect(&target.url, tls).ok()?, "GET", "/status").ok()?)
+}
+
 /// Sends an HTTP request. Returns the body if the status is 200.
 pub fn http(client: &mut Client, method: &str, path: &str) -> Result<Option<Bytes>, String> {
     let connection = block_on(client.connection(REQUEST_TIMEOUT.map(|timeout| Instant::now() + timeout))).map_err(describe)?;

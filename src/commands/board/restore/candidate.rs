@@ -13,10 +13,12 @@ use bramble_core::escape::shell_word;
 use bramble_core::server::{DatedRevision, REVISION_LIMIT_32_BIT};
 
 use super::arguments::RestoreArgs;
+use super::encryption;
 use super::histories::{Found, Histories, related_chains};
 use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
+use crate::board::machine::service::encryption::Encryption;
 use crate::board::machine::service::{Service, Unit};
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Plan, Question, Result, failure, print_lines};
@@ -37,6 +39,8 @@ pub struct Candidate {
     pub state: DatedRevision,
     /// The same from the names of the related backups, damaged or not.
     pub listed: Vec<DatedRevision>,
+    /// The encryption that the restored store keeps, if it comes from a backup.
+    pub encryption: Encryption,
     /// The lines of the report that describe the chosen state.
     lines: Vec<String>,
 }
@@ -56,13 +60,19 @@ impl Candidate {
             Source::Scheduled(_) => {
                 let timeline = timeline.map_err(|fault| suggest_salvage(failure(fault.to_string()), present, service))?;
                 let timeline = &timeline.expect("a destination has a timeline");
-                Candidate::newest(Histories { timeline, present, ledger, config: &service.config, reader }, request, service)
+                let candidate = Candidate::newest(
+                    Histories { timeline, present, ledger, config: &service.config, reader },
+                    request,
+                    service,
+                )?;
+                Ok(candidate.map(|candidate| candidate.with_encryption(timeline, service, reader)))
             }
             Source::File(destination, name) => {
                 // Without `--at`, the neighbours only add information, so a destination that cannot be listed is no obstacle.
                 let timeline = if request.at.is_some() { timeline? } else { timeline.unwrap_or_default() };
                 let timeline = timeline.unwrap_or_else(|| Timeline { destination: destination.clone(), chains: Vec::new() });
-                Candidate::file(&timeline, name, request.moment(), present, service, reader).map(Some)
+                let candidate = Candidate::file(&timeline, name, request.moment(), present, service, reader)?;
+                Ok(Some(candidate.with_encryption(&timeline, service, reader)))
             }
             Source::Store(dir) if *dir == service.config.data_dir => Candidate::present_store(present, service),
             Source::Store(dir) => Candidate::other_store(dir, reader).map(Some),
@@ -82,6 +92,19 @@ impl Candidate {
         let mut plan = Plan::new(describe_present(present) + fate);
         plan.lines.extend_from_slice(&self.lines);
         Plan { question: Question::Always("Stop bramble.service and restore?".into()), ..plan }
+    }
+
+    fn with_encryption(mut self, timeline: &Timeline, service: &Service, reader: &Reader) -> Candidate {
+        let Some(Checked { backup, .. }) = &self.backup else { return self };
+        let identities = &reader.identities;
+        if let Some(file) = &self.file {
+            self.encryption = encryption::of_newest(timeline, file, &backup.attachments, &service.config, identities);
+        }
+        if self.encryption == Encryption::Off {
+            let is_encrypted = self.file.as_ref().map_or(!identities.is_empty(), |file| file.is_encrypted);
+            self.encryption = encryption::of_backup(&backup.attachments, is_encrypted, identities);
+        }
+        self
     }
 
     fn newest(histories: Histories<'_>, request: &RestoreArgs, service: &Service) -> Result<Option<Candidate>> {

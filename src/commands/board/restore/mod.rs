@@ -7,6 +7,7 @@
 //! choice.rs     whether the present store or the chosen backup is newer
 //! histories.rs  opens the chosen backup, or asks which history is meant
 //! candidate.rs  what will be restored, and the report of it
+//! encryption.rs how the restored store's backups were encrypted
 //! text.rs       describes a state
 //! journal.rs    what a later run needs to know about this one
 //! revision.rs   the revision at which the restored store continues
@@ -18,6 +19,7 @@
 mod arguments;
 mod candidate;
 mod choice;
+mod encryption;
 mod histories;
 mod journal;
 mod present;
@@ -35,6 +37,7 @@ use super::backup::Resumption;
 use super::description::{self, BackupTarget, Earlier, Files, Incoming, ServiceRecord};
 use super::k3s::model::{carried_files, report};
 use super::machine::service::Service;
+use super::machine::service::encryption::Encryption;
 use super::operation::{self, Kind, Operation, pending};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
@@ -74,14 +77,13 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     if request.selection().is_empty() {
         present = present.or_rolled_forward(&source, &service.config, reader)?;
     }
-    let resumption = |file: Option<&BackupFile>, carried: &[Attachment]| match request.no_resume {
-        true => Resumption::Settled,
-        false => Resumption::plan(
-            service,
-            source.destination().zip(file),
-            reader.identities.recipients(),
-            &ServiceRecord::find(carried).backups,
-        ),
+    let resumption = |file: Option<&BackupFile>, carried: &[Attachment], restored: &Encryption| {
+        if request.no_resume {
+            return Resumption::Settled;
+        }
+        let own = Encryption::of(service.recipients());
+        let encryption = if own == Encryption::Off { restored } else { &own };
+        Resumption::plan(service, source.destination().zip(file), encryption, &ServiceRecord::find(carried).backups)
     };
     let is_same = journal.is_unfinished() && request.command() == pending::restore_line(false);
     let is_unfinished = journal.is_unfinished() || operation.is_resumed;
@@ -95,7 +97,11 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
             }
             let plan =
                 Plan::new(format!("An interrupted run has already restored the store from {source}. Only the start remains."));
-            let resumption = resumption(journal::restored_file().as_ref(), &carried_files(service));
+            let file = journal::restored_file();
+            let carried = carried_files(service);
+            let is_encrypted = file.as_ref().is_some_and(|file| file.is_encrypted);
+            let resumption =
+                resumption(file.as_ref(), &carried, &encryption::of_backup(&carried, is_encrypted, &reader.identities));
             return if operation.agree(&plan)? { replace::start(service, resumption) } else { Ok(()) };
         }
         Present::Intact(_) if is_unfinished && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) => {
@@ -115,7 +121,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &candidate, &journal);
     let carried = candidate.backup.as_ref().map_or(&[][..], |checked| &checked.backup.attachments);
-    let resumption = resumption(candidate.file.as_ref(), carried);
+    let resumption = resumption(candidate.file.as_ref(), carried, &candidate.encryption);
     let earlier = source.destination().map(|destination| Earlier { destination, identities: &reader.identities });
     let files = plan_files(&candidate, request, service, earlier)?;
     let mut plan = candidate.describe(&present);
@@ -142,7 +148,7 @@ fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
         // This removes only an empty directory.
         _ = fs::remove_dir(service.config.dirs().staging());
         service.start()?;
-        Resumption::plan(service, None, &[], &BackupTarget::default()).apply(service);
+        Resumption::plan(service, None, &Encryption::Off, &BackupTarget::default()).apply(service);
         report::print_findings();
     }
     Ok(())
@@ -154,6 +160,9 @@ fn plan_files(candidate: &Candidate, request: &RestoreArgs, service: &Service, e
     let is_same_member = candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
     let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
     let mut description = description::for_this_board(&backup.attachments, is_same_member, earlier)?;
+    if candidate.encryption != Encryption::Off {
+        description.encryption = candidate.encryption.clone();
+    }
     // Release 0.5.0 has recorded no host name, but has named a single board's backups after it.
     if let (Some(record), Some(file)) = (description.k3s.as_mut().filter(|record| record.is_single), &candidate.file) {
         record.host_name.get_or_insert_with(|| file.member.clone());

@@ -26,6 +26,7 @@ use crate::board::k3s::model::handover::is_held;
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Service;
+use crate::board::machine::service::encryption::{Encryption, Inheritance};
 use crate::board::machine::service::tuning::{LAZYTIME, LAZYTIME_NOTICE, LOW_WEAR_ENDS, Tuning};
 use crate::board::machine::store::{Aside, Store};
 use crate::board::operation::{self, Invocation, Kind, Operation, location_word};
@@ -57,6 +58,9 @@ struct Installer<'a> {
     record: Record,
     settings: MemberSettings,
     endpoints: Endpoints,
+    /// The encryption of this board's backups, or else of the cluster that it joins.
+    encryption: Encryption,
+    inheritance: Inheritance,
 }
 
 /// Installs the folder `dir`, and returns when this board is a voting member.
@@ -65,10 +69,13 @@ pub fn run(dir: &str, options: &InstallArgs, invocation: &Invocation) -> Result<
     let board = check_folder(path, options).map_err(CommandError::unchanged)?.board;
     let removals: String = options.remove.iter().map(|name| format!(" --remove {}", shell_argument(name))).collect();
     let by_hand = format!("sudo bramble cluster install {}{removals}", location_word(dir));
-    // The copy that `--ssh` makes has another name, and ends with the connection.
-    let line =
-        if path.ends_with(&board.name) || path == Path::new(INSTALLED) { by_hand } else { "bramble cluster sync --ssh".into() };
+    let line = if is_by_hand(path, &board) { by_hand } else { "bramble cluster sync --ssh".into() };
     operation::run(Kind::Install, Some(line), invocation, |operation| install(path, options, operation))
+}
+
+/// Whether the owner has named `dir`. A coordinator's copy has another name, and ends with its connection.
+fn is_by_hand(dir: &Path, board: &Board) -> bool {
+    dir.ends_with(&board.name) || dir == Path::new(INSTALLED)
 }
 
 /// Fails unless `dir` is an intact folder of this board.
@@ -105,7 +112,12 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     if service.tuning.low_wear && facts.installed.is_none() {
         plan.say(format!("Warning: {LOW_WEAR_ENDS}."));
     }
-    if !folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME)) {
+    let joins_others = decision.0 != Action::Update && matches!(others, Others::Running(_));
+    let encryption = if joins_others { service.encryption() } else { Encryption::of(service.recipients()) };
+    let inheritance = Inheritance::plan(&service, &encryption)?;
+    inheritance.describe(&mut plan);
+    // A coordinator's plan has had this notice.
+    if is_by_hand(dir, &board) && !folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME)) {
         plan.say(LAZYTIME_NOTICE);
     }
     plan.question = match &decision.1 {
@@ -116,9 +128,8 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
         Some(Doubt::GiveUp(_)) | None => Question::IfRisky,
     };
     match (operation.agree(&plan), &decision.1) {
-        (Ok(true), _) => {
-            Installer { service, dir, options, facts, record, settings, endpoints }.act(&decision, others, operation)
-        }
+        (Ok(true), _) => Installer { service, dir, options, facts, record, settings, endpoints, encryption, inheritance }
+            .act(&decision, others, operation),
         (Err(error), Some(Doubt::GiveUp(problem))) => Err(error.within(&format!("this board's store {problem}:"))),
         (answer, _) => answer.map(drop),
     }
@@ -191,6 +202,7 @@ pub fn check_is_this_board(board: &Board) -> Result<()> {
 
 impl Installer<'_> {
     fn act(self, decision: &Decision, others: Others, operation: &Operation) -> Result<()> {
+        self.inheritance.write()?;
         let identity = match decision.0 {
             Action::Rejoin => return self.rejoin(operation),
             Action::Update => self.update()?,
@@ -242,8 +254,12 @@ impl Installer<'_> {
     fn start(&self, decision: &Decision, others: Others) -> Result<ResponseHeader> {
         self.service.stop()?;
         self.prepare_store(decision, others).inspect_err(|_| self.service.undo_stop())?;
-        if let (Some(dead), None) = (self.facts.folder.board.replaces.last(), &self.facts.installed) {
-            resume_on_new_card(&self.service, dead);
+        let board = &self.facts.folder.board;
+        // A coordinator resumes the backups with its invitation.
+        if let (Some(dead), None) = (board.replaces.last(), &self.facts.installed)
+            && is_by_hand(self.dir, board)
+        {
+            resume_on_new_card(&self.service, dead, &self.encryption);
         }
         self.write_files()?;
         self.service.start_and_ask(&|| membership::local_identity(&self.service.tls))

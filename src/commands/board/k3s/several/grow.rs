@@ -47,7 +47,8 @@ pub fn invite(command: &Command, boards: &[Surveyed], ssh: &Ssh) {
 
 fn can_invite(command: &Command, found: &Surveyed) -> bool {
     let has_something = found.traits.is_server || found.traits.has_settings || found.traits.has_destination;
-    has_something && !is_named(command, found)
+    // Only the dead board may have had a disk for its backups.
+    (has_something || matches!(command, Command::Replace { .. })) && !is_named(command, found)
 }
 
 /// A command that names boards invites them again when it is repeated. `sync` invites those that may lack what the `hosts` have.

@@ -16,6 +16,7 @@ use crate::board::k3s::model::files::NODE_PASSWORD;
 use crate::board::k3s::model::node::{self, NodeRole};
 use crate::board::k3s::model::{Datastore, Fit, Installation, K3sFacts, K3sRecord, Role, Tokens, carried_files, report};
 use crate::board::machine::folder;
+use crate::board::machine::service::encryption::Encryption;
 use crate::board::machine::service::{Restart, Service};
 use crate::board::operation::Operation;
 use crate::terminal::{Plan, Result, failure, print_lines};
@@ -86,8 +87,15 @@ pub fn accept(invitation: &Invitation, operation: &Operation) -> Result<Option<S
     let shared = invitation.destination.as_ref();
     let names = board.replaces.iter().chain([&board.name]).cloned().collect();
     let destination = shared.map(|shared| shared.open(scratch.path())).transpose()?;
-    let resumption = Resumption::like_peer(service, names, destination, shared.map_or("", |shared| &shared.recipients))?;
-    let description = adapt(invitation, board, resumption.destination().cloned().or(installed_destination(service)))?;
+    let encoded = BASE64_STANDARD.decode(&invitation.description).map_err(|_| failure("the invitation is damaged"))?;
+    let peer = Description::of(&Attachments::decode(&encoded)?);
+    // With authentication, the other members' status pages may hide the recipients.
+    let encryption = match service.encryption() {
+        known @ Encryption::To(_) => known,
+        other => other.max(peer.encryption.clone()).max(Encryption::of(shared.map_or("", |shared| &shared.recipients))),
+    };
+    let resumption = Resumption::like_peer(service, names, destination, &encryption)?;
+    let description = adapt(peer, board, resumption.destination().cloned().or(installed_destination(service)))?;
     let installer_line = apply(&description, service, board, operation)?;
     resumption.apply(&Service::inspect()?);
     let changed = Service::inspect()?;
@@ -133,9 +141,7 @@ fn apply(description: &Description, service: &Service, board: &Board, operation:
 }
 
 /// The invitation's description, with the own settings of `board` if `destination` has backups of its last card.
-fn adapt(invitation: &Invitation, board: &Board, destination: Option<Destination>) -> Result<Description> {
-    let encoded = BASE64_STANDARD.decode(&invitation.description).map_err(|_| failure("the invitation is damaged"))?;
-    let peer = Description::of(&Attachments::decode(&encoded)?);
+fn adapt(peer: Description, board: &Board, destination: Option<Destination>) -> Result<Description> {
     let identities = &Identities::default();
     let own = destination.and_then(|destination| Earlier { destination: &destination, identities }.find(&board.name, &peer));
     peer.for_other_board(own)?.for_this_card()

@@ -1,5 +1,6 @@
 //! The installed service. Only this module runs `systemctl`.
 
+pub mod encryption;
 pub mod k3s;
 mod restart;
 pub mod tuning;
@@ -17,7 +18,7 @@ use bramble_core::host::{OsRandom, Random as _};
 use bramble_core::pb::etcdserverpb::StatusResponse;
 
 use super::folder::{CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, ROSTER};
-use super::paths::{CLUSTER_DROP_IN, DEFAULT_DATA_DIR, DISK_VARIABLES};
+use super::paths::{CLUSTER_DROP_IN, DEFAULT_BACKUP_DIR, DEFAULT_DATA_DIR, DISK_VARIABLES};
 use super::store::{self, Aside};
 use crate::board::cluster::pki::certificates;
 use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, Roster};
@@ -108,6 +109,11 @@ impl Service {
     pub fn has_default_backups(&self) -> bool {
         let is_set = |name| self.variable(name).is_some();
         is_set("ETCD_BACKUP_DEFAULT_DIR") && !is_set("ETCD_BACKUP_DIR") && !is_set("ETCD_BACKUP_URL")
+    }
+
+    /// Whether backups go to a place other than the default directory.
+    fn has_other_destination(&self) -> bool {
+        self.variable("ETCD_BACKUP_URL").or(self.variable("ETCD_BACKUP_DIR")).is_some_and(|place| place != DEFAULT_BACKUP_DIR)
     }
 
     /// Fails if the server ignores the variables that commands set.
