@@ -1,7 +1,6 @@
 //! Adapts a description to the board that is to get it. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::Attachment;
@@ -9,8 +8,11 @@ use bramble_core::backup::Attachment;
 use super::rewrite::{self, Selector};
 use super::service::{self, ServiceRecord};
 use super::variables::{MEMORY_LIMIT, is_among};
-use crate::board::k3s::model::config::{DEFAULT_FILE, setting_of_variable, split_flag};
-use crate::board::k3s::model::files::{CONFIG_DIR, DEFAULT_SERVER_DIR, is_node_identity, named_by_files, named_by_settings};
+use crate::board::k3s::model::config::{DEFAULT_FILE, bound_addresses, setting_of_variable, split_flag};
+use crate::board::k3s::model::files::{
+    CONFIG_DIR, DEFAULT_SERVER_DIR, carried_key_path, is_node_identity, named_by_files, named_by_settings,
+};
+use crate::board::k3s::model::installation::TOKEN;
 use crate::board::k3s::model::{K3sRecord, Settings, record};
 use crate::board::machine::service::encryption::Encryption;
 use crate::terminal::Result;
@@ -24,10 +26,6 @@ const PER_BOARD_ARGUMENTS: &str =
     "advertise-address hostname-override node-ip node-labels provider-id register-with-taints root-dir";
 /// The settings by which a server has found its cluster. The token's file and Bramble's drop-in take their place.
 const JOINING: &str = "cluster-init datastore-* server token token-file";
-/// The settings that must not reach a terminal or a log.
-const SECRET: &str = "agent-token etcd-s3-access-key etcd-s3-secret-key etcd-s3-session-token vpn-auth";
-/// The drop-in for settings that had no file.
-const ADDED_SETTINGS: &str = "/etc/rancher/k3s/config.yaml.d/00-copied-settings.yaml";
 
 /// A description, with its records parsed.
 #[derive(Clone, Default)]
@@ -42,6 +40,8 @@ pub struct Description {
     pub is_same_node: bool,
     /// The names of the settings that the adaptation has removed.
     pub left_out: BTreeSet<String>,
+    /// Clauses for the plan that puts the settings back.
+    pub warnings: Vec<String>,
 }
 
 impl Description {
@@ -86,6 +86,9 @@ impl Description {
 
     /// Adapts the description of one board to another. `own` is an earlier one of that other board, and may be outdated.
     pub fn for_other_board(mut self, own: Option<Description>) -> Result<Description> {
+        if let Some(own) = own {
+            return Ok(self.with_own(own));
+        }
         self.use_default_config_file()?;
         self.remove(&|name, _| is_among(name, JOINING))?;
         let removed = self.remove(&is_per_board)?;
@@ -98,66 +101,45 @@ impl Description {
         if let Some(record) = &mut self.k3s {
             record.server_dir = DEFAULT_SERVER_DIR.into();
             record.host_name = None;
-        }
-        if let Some(mut own) = own {
-            own.use_default_config_file()?;
-            self.merge(own)?;
+            record.mounts.clear();
         }
         Ok(self)
     }
 
-    /// Adapts the description to a card without k3s, which has only the addresses that `is_local` accepts.
-    pub fn for_new_card(mut self, is_local: &dyn Fn(IpAddr) -> bool) -> Result<Description> {
-        self.use_default_config_file()?;
-        let Some(settings) = self.settings() else { return Ok(self) };
-        let is_lost = |name: &str, value: &str| !bound_addresses(name, value).into_iter().all(is_local);
-        if !select(&settings, &is_lost).is_empty() {
-            let removed = self.remove(&|name, value| is_among(name, ADDRESSES) || is_lost(name, value))?;
-            self.left_out.extend(removed);
+    /// Takes the `own` settings and files whole. Only the token, the Secrets' key and the version must be the cluster's current ones.
+    fn with_own(self, mut own: Description) -> Description {
+        let differences = self.differences(&own).join(", ");
+        if !differences.is_empty() {
+            own.warnings
+                .push(format!("this board gets its own settings back, which differ from another server's in: {differences}"));
         }
-        self.move_secrets_to_a_file(&settings)?;
-        Ok(self)
+        for file in self.files.into_iter().filter(|file| is_of_cluster(file.path())) {
+            own.files.retain(|old| old.path() != file.path());
+            own.files.push(file);
+        }
+        if let (Some(record), Some(current)) = (&mut own.k3s, self.k3s) {
+            record.k3s_version = current.k3s_version;
+            record.tuning.variables = current.tuning.variables;
+        }
+        own.service.variables.extend(self.service.variables.into_iter().filter(|(name, _)| name != MEMORY_LIMIT));
+        own.service.boards = self.service.boards;
+        own.service.backups = self.service.backups;
+        Description { encryption: self.encryption, is_same_node: true, ..own }
     }
 
-    /// Adds what only `own` has. Its flags and configuration files are taken whole, unless a shared setting has changed since.
-    fn merge(&mut self, own: Description) -> Result<()> {
-        let (Some(settings), Some(mut record)) = (own.settings(), own.k3s) else { return Ok(()) };
-        let current = self.settings();
-        let is_current = current.as_ref().is_none_or(|current| select(current, &is_shared) == select(&settings, &is_shared));
-        if let Some(newer) = self.k3s.take() {
-            record.k3s_version = newer.k3s_version;
-            record.tuning.variables = newer.tuning.variables;
-            if !is_current {
-                record.flags = newer.flags;
-                record.variables = newer.variables;
-            }
-        }
-        self.k3s = Some(record);
-        self.files.retain(|file| !(is_current && settings.is_config_file(file.path())));
-        for file in own.files {
-            if self.file(file.path()).is_none() && (is_current || !settings.is_config_file(file.path())) {
-                self.files.push(file);
-            }
-        }
-        self.left_out.clear();
-        if let (false, Some(current)) = (is_current, current) {
-            self.add_settings(&select(&settings, &is_per_board))?;
-            let dropped = select(&settings, &|name, value| {
-                !is_among(name, JOINING)
-                    && !is_per_board(name, value)
-                    && current.list(name, None).iter().all(|new| new.value != value)
-            });
-            self.left_out.extend(dropped.keys().map(|name| format!("this board's former {name}")));
-        }
-        self.service.variables.extend(own.service.variables.into_iter().filter(|(name, _)| name == MEMORY_LIMIT));
-        self.service.left_out = own.service.left_out;
-        self.service.board = own.service.board;
-        self.is_same_node = true;
-        Ok(())
+    /// The names of the shared settings, and of the files that they name, in which `other` differs.
+    fn differences(&self, other: &Description) -> Vec<String> {
+        let (Some(own_settings), Some(other_settings)) = (self.settings(), other.settings()) else { return Vec::new() };
+        let ours = select(&own_settings, &is_shared);
+        let theirs = select(&other_settings, &is_shared);
+        let names = BTreeSet::from_iter(ours.keys().chain(theirs.keys()).filter(|name| ours.get(*name) != theirs.get(*name)));
+        let mut paths = self.named_paths();
+        paths.retain(|path| self.file(path).map(Attachment::contents) != other.file(path).map(Attachment::contents));
+        names.into_iter().map(ToString::to_string).chain(paths.iter().map(|path| path.display().to_string())).collect()
     }
 
     /// Bramble's drop-in is written before the installer runs, and so beside the default file.
-    fn use_default_config_file(&mut self) -> Result<()> {
+    pub(super) fn use_default_config_file(&mut self) -> Result<()> {
         let default = Settings::of_files(&[], &[], &[])?;
         let Some(settings) = self.settings().filter(|settings| settings.main_file != default.main_file) else { return Ok(()) };
         self.remove(&|name, _| is_among(name, "config config-file"))?;
@@ -169,21 +151,6 @@ impl Description {
         }
         self.left_out.insert("config".into());
         Ok(())
-    }
-
-    /// Makes the installer's line fit to be printed.
-    fn move_secrets_to_a_file(&mut self, settings: &Settings) -> Result<()> {
-        let Some(record) = &mut self.k3s else { return Ok(()) };
-        for (name, url) in record.variables.iter_mut().filter(|(name, _)| name.to_ascii_uppercase().ends_with("_PROXY")) {
-            if let Some(end) = url.rfind('@') {
-                url.replace_range(url[..end].find("//").map_or(0, |at| at + 2)..end, "USER:PASSWORD");
-                self.left_out.insert(format!("the login in {name}"));
-            }
-        }
-        let in_line = record.settings(&[])?;
-        let is_moved = |name: &str, _: &str| is_among(name, SECRET) && in_line.get(name).is_some();
-        self.remove(&is_moved)?;
-        self.add_settings(&select(settings, &is_moved))
     }
 
     /// Removes values from the flags, the variables and the configuration files. Returns the names of their settings.
@@ -200,36 +167,16 @@ impl Description {
         }
         Ok(select(&settings, is_removed).into_keys().map(str::to_owned).collect())
     }
+}
 
-    fn add_settings(&mut self, settings: &BTreeMap<&str, Vec<&str>>) -> Result<()> {
-        if settings.is_empty() {
-            return Ok(());
-        }
-        let mut text = self.file(ADDED_SETTINGS).map(|file| file.contents().to_vec()).unwrap_or_default();
-        for (name, values) in settings {
-            let key = format!("{name}{}", if name.ends_with("-arg") { "+" } else { "" });
-            text.extend(rewrite::line(&key, values).bytes());
-        }
-        self.files.retain(|file| file.path() != Path::new(ADDED_SETTINGS));
-        self.files.push(Attachment::new(Path::new(ADDED_SETTINGS), 0o600, text)?);
-        Ok(())
-    }
+fn is_of_cluster(path: &Path) -> bool {
+    path == Path::new(TOKEN) || path == carried_key_path()
 }
 
 fn is_per_board(name: &str, value: &str) -> bool {
     let is_argument = name.ends_with("-arg") && is_among(split_flag(value).0, PER_BOARD_ARGUMENTS);
     let is_address = is_among(name, ADDRESSES) || !bound_addresses(name, value).is_empty();
     is_address || is_among(name, PER_BOARD) || is_argument
-}
-
-/// The addresses that a board must have for this setting. An advertised one may instead be a router's.
-fn bound_addresses(name: &str, value: &str) -> Vec<IpAddr> {
-    let (name, value) = if name.ends_with("-arg") { split_flag(value) } else { (name, value) };
-    if !is_among(name, "address bind-address healthz-bind-address metrics-bind-address node-ip") {
-        return Vec::new();
-    }
-    let parse = |text: &str| text.parse().or_else(|_| text.parse::<SocketAddr>().map(|socket| socket.ip())).ok();
-    value.split(',').filter_map(parse).filter(|address| !address.is_loopback() && !address.is_unspecified()).collect()
 }
 
 /// Whether all servers are expected to have the value. Some installers give each server its own address as `tls-san`.

@@ -9,24 +9,31 @@ use std::{fs, io};
 use bramble_core::backup::{Attachment, Attachments};
 use bramble_core::error::Fault;
 use bramble_core::ext::ConfigExt as _;
+use bramble_core::pending_file::parent;
 use bramble_core::server::Bootstrap;
 
 use super::adapt::Description;
 use super::capture::KUBEADM_PKI;
 use super::place::{can_be_server_dir, is_in_place, keep_aside, write};
-use super::{service, variables};
+use super::{rewrite, service, variables};
+use crate::board::k3s::model::additions::{MANIFESTS, MAX_MARKERS, SKIP_SUFFIX};
 use crate::board::k3s::model::facts::{ask_for_bootstrap, count};
 use crate::board::k3s::model::files::{
-    CONFIG_DIR, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, KEPT_EXTENSION, carried_key_path, is_below, is_node_identity, is_restorable,
+    CONFIG_DIR, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, KEPT_EXTENSION, NODE_PASSWORD, carried_key_path, is_below, is_node_identity,
+    is_restorable,
 };
-use crate::board::k3s::model::installation::{EXTRACTED_DIRS, TOKEN};
-use crate::board::k3s::model::{Datastore, Fit, Installation, K3sRecord, Role, Settings, Tokens, carried_files};
+use crate::board::k3s::model::installation::{EXTRACTED_DIRS, TOKEN, host_name};
+use crate::board::k3s::model::prerequisites::lacks_data_dir;
+use crate::board::k3s::model::{Datastore, Fit, Installation, K3sRecord, Role, Settings, Tokens, carried_files, installer};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::machine::service::Service;
 use crate::board::machine::service::encryption::Inheritance;
 use crate::board::machine::service::tuning::Tuning;
 use crate::terminal::{Plan, Result, failure};
+
+/// The drop-in that keeps a node's name on a host with another name.
+const NODE_NAME_FILE: &str = "00-node-name.yaml";
 
 /// The way in which an attached file is restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,6 +68,10 @@ pub struct Files {
     carried: Vec<Attachment>,
     lacks_token: bool,
     encryption: Inheritance,
+    /// Whether k3s's configuration directory becomes private again.
+    closes_config_dir: bool,
+    /// Further lines of the plan.
+    notes: Vec<String>,
 }
 
 impl Files {
@@ -160,6 +171,13 @@ impl Files {
         let needs_settings = recovery.writes_token || k3s.unit.is_none();
         if let (true, Some(record)) = (needs_settings, &description.k3s) {
             self.left_out.extend(description.left_out.iter().chain(&record.left_out).cloned());
+            self.closes_config_dir = record.is_config_private;
+        }
+        if needs_settings {
+            self.notes.extend(description.warnings.iter().map(|clause| format!("Warning: {clause}.")));
+        }
+        if needs_settings || description.file(NODE_PASSWORD).is_some_and(|file| !is_in_place(file)) {
+            self.keep_node_name(k3s, description)?;
         }
         let server_dirs = if needs_settings { self.server_dirs(k3s, description) } else { vec![k3s.settings.server_dir()] };
         if recovery.resets_cas {
@@ -170,6 +188,11 @@ impl Files {
         let is_token_wanted = recovery.writes_token || tokens.carried.is_some() && tokens.carried == tokens.file;
 
         for dir in &server_dirs {
+            if needs_settings {
+                for marker in skip_markers(description, dir) {
+                    self.add(&marker, FileAction::Create, None)?;
+                }
+            }
             if let Some(key) = &key {
                 self.add(
                     &Attachment::new(&dir.join(ENCRYPTION_KEY), 0o600, key.clone())?,
@@ -191,6 +214,8 @@ impl Files {
                 self.add(file, FileAction::Create, description.is_same_node.then_some(FileAction::Replace))?;
             } else if (needs_settings || self.is_outdated(path)) && server_dirs.iter().any(|dir| is_restorable(path, dir)) {
                 self.add(file, FileAction::Create, Some(FileAction::Extract))?;
+            } else if needs_settings && let Some(staged) = in_default_server_dir(file, description) {
+                self.add(&staged, FileAction::Create, Some(FileAction::Extract))?;
             } else if !is_in_place(file) {
                 self.files.push((file.clone(), FileAction::Extract));
             }
@@ -198,12 +223,29 @@ impl Files {
         Ok(())
     }
 
+    /// Local volumes are bound to the node's name. cloud-init may reset the host's name at each boot, so the name becomes a setting.
+    fn keep_node_name(&mut self, k3s: &Installation, description: &Description) -> Result<()> {
+        let former_host = description.k3s.as_ref().and_then(|record| record.host_name.as_ref());
+        let (Some(settings), Some(former_host)) = (description.settings(), former_host) else { return Ok(()) };
+        let node = settings.node_name(former_host);
+        let host = host_name();
+        if settings.node_name(&host) == node || k3s.settings.get("node-name").is_some() {
+            return Ok(());
+        }
+        self.notes
+            .push(format!("This host is called {host}, so k3s gets `node-name: {node}`, to which local volumes are bound."));
+        let path = k3s.settings.drop_in_dir.join(NODE_NAME_FILE);
+        self.add(&Attachment::new(&path, 0o644, rewrite::line("node-name", &[node]).into())?, FileAction::Create, None)
+    }
+
     /// The directories that k3s may use once the described settings are back.
     fn server_dirs(&mut self, k3s: &Installation, description: &Description) -> Vec<PathBuf> {
         // Without a unit, the board's settings may come from an earlier run, and are as little trusted as the description.
-        let mut dirs = vec![if k3s.unit.is_some() { k3s.settings.server_dir() } else { DEFAULT_SERVER_DIR.into() }];
+        let is_missing = |dir: &Path| lacks_data_dir(dir, description.k3s.as_ref());
+        let is_usable = k3s.unit.is_some() && !is_missing(&k3s.settings.server_dir());
+        let mut dirs = vec![if is_usable { k3s.settings.server_dir() } else { DEFAULT_SERVER_DIR.into() }];
         for dir in description.settings().iter().chain([&k3s.settings]).map(Settings::server_dir) {
-            if dirs.contains(&dir) {
+            if dirs.contains(&dir) || is_missing(&dir) {
                 continue;
             }
             if can_be_server_dir(&dir, description) {
@@ -271,6 +313,7 @@ impl Files {
         if self.left_out.contains("data-dir") {
             plan.say(format!("If you set data-dir, first run: sudo cp -a {DEFAULT_SERVER_DIR} DATA_DIR/"));
         }
+        plan.lines.extend_from_slice(&self.notes);
         self.encryption.describe(plan);
         if self.lacks_token {
             plan.say(format!(
@@ -289,6 +332,16 @@ impl Files {
         }
         for dir in &self.outdated {
             keep_aside(dir)?;
+        }
+        if self.closes_config_dir {
+            let dir = Path::new(CONFIG_DIR);
+            if !parent(dir).exists() {
+                folder::create_dir(parent(dir), 0o755)?;
+            }
+            folder::create_dir(dir, 0o700)?;
+        }
+        if let Some(record) = self.record() {
+            installer::store_secrets(&record)?;
         }
         // The CA and the token come last: a rerun that finds them leaves the other files alone.
         let mut files: Vec<_> = self.files.iter().collect();
@@ -332,6 +385,23 @@ fn encryption_key(k3s: &Installation, service: &Service, description: &Descripti
     // An interrupted run may have moved the original aside.
     let copy = || Some(carried_files(service).find(&path)?.contents().to_vec());
     fs::read(k3s.settings.server_dir().join(ENCRYPTION_KEY)).ok().or_else(copy)
+}
+
+/// The recorded `.skip` files, for the server directory `dir`. An attachment's path cannot lead out of it.
+fn skip_markers(description: &Description, dir: &Path) -> Vec<Attachment> {
+    let names = description.k3s.iter().flat_map(|record| &record.skip_markers).filter(|name| name.ends_with(SKIP_SUFFIX));
+    let paths = names.take(MAX_MARKERS).map(|name| format!("{}/{MANIFESTS}/{name}", dir.display()));
+    paths.filter_map(|path| Attachment::new(Path::new(&path), 0o600, Vec::new()).ok()).collect()
+}
+
+/// A file of a missing `data-dir`, moved to the default one. If the disk is lost, the owner copies that whole directory.
+fn in_default_server_dir(file: &Attachment, description: &Description) -> Option<Attachment> {
+    let dir = description.settings()?.server_dir();
+    if !lacks_data_dir(&dir, description.k3s.as_ref()) || !is_restorable(file.path(), &dir) {
+        return None;
+    }
+    let path = Path::new(DEFAULT_SERVER_DIR).join(file.path().strip_prefix(dir).ok()?);
+    Attachment::new(&path, file.mode(), file.contents().to_vec()).ok()
 }
 
 fn files_to_carry(Incoming { description, bootstrap }: Incoming<'_>) -> Result<Vec<Attachment>> {

@@ -1,5 +1,6 @@
 //! Describes this board.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use bramble_core::backup::{Attachment, Attachments};
@@ -8,7 +9,7 @@ use bramble_core::error::Fault;
 use super::service::{self, BackupTarget, ServiceRecord};
 use crate::board::k3s::model::files::{self, Configuration, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, NODE_PASSWORD, carried_key_path};
 use crate::board::k3s::model::installation::TOKEN;
-use crate::board::k3s::model::{Installation, K3sFacts, K3sRecord};
+use crate::board::k3s::model::{Installation, K3sFacts, K3sRecord, additions};
 use crate::board::machine::service::Service;
 use crate::terminal::Result;
 
@@ -66,7 +67,11 @@ fn read_settings(k3s: &Installation, service: &Service, kept: &[Attachment]) -> 
     let mut record = K3sRecord::of(k3s, service);
     // The program may time out on a busy board, or be in the middle of its replacement.
     record.k3s_version = record.k3s_version.or_else(|| K3sRecord::find(kept)?.k3s_version);
-    record.left_out.extend(missing.iter().chain(&skipped).take(MAX_NAMED_FILES).map(|path| path.display().to_string()));
+    let mut left_out = [missing, skipped, additions::left_out(&record.server_dir)].concat();
+    left_out.retain(|path| files.iter().all(|file| file.path() != path));
+    record.left_out.extend(left_out.iter().take(MAX_NAMED_FILES).map(|path| path.display().to_string()));
+    let further_dirs = BTreeSet::from_iter(left_out.iter().skip(MAX_NAMED_FILES).filter_map(|path| path.parent()));
+    record.left_out.extend(further_dirs.iter().take(MAX_NAMED_FILES).map(|dir| format!("more files in {}", dir.display())));
     if record.k3s_version.is_none() {
         record.left_out.push("INSTALL_K3S_VERSION".into());
     }

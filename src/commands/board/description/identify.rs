@@ -1,9 +1,8 @@
 //! Finds out whether a description is this board's, and finds the last one that was.
 
 use std::cmp::Reverse;
-use std::net::SocketAddr;
 
-use bramble_core::backup::{Attachment, Destination, Identities, read_headers};
+use bramble_core::backup::{Attachment, Destination, Identities, Ledger, read_headers};
 
 use super::adapt::Description;
 use crate::board::cluster::pki::roster::{Board, PEER_PORT};
@@ -21,22 +20,40 @@ const MAX_BACKUPS: usize = 16;
 pub struct Earlier<'a> {
     pub destination: &'a Destination,
     pub identities: &'a Identities,
+    /// The present store's backups, which are not those of an earlier card.
+    pub ledger: &'a Ledger,
 }
 
 impl Earlier<'_> {
-    /// The newest description of the k3s server on the board `name`, in the same cluster as `current`.
-    pub fn find(self, name: &str, current: &Description) -> Option<Description> {
+    /// The newest description of the k3s server on the board `name`, in the same cluster as `current`. The search ends with an error
+    /// at an unreadable backup, because an older one may have outdated settings.
+    pub fn find(self, name: &str, current: &Description) -> Result<Option<Description>, String> {
         let token = |description: &Description| Tokens::of_carried(&description.files).carried;
         let is_related = |other: &Description| match current.k3s {
             Some(_) => token(other) == token(current),
             None => current.service.boards.iter().all(|board| other.service.boards.contains(board)),
         };
-        let mut backups = self.destination.backups().ok()?;
+        let unreadable =
+            |why: String| format!("the own settings of {name}, such as its node-name and taints, cannot be read: {why}");
+        if matches!(self.destination, Destination::Directory(dir) if !dir.exists()) {
+            return Ok(None);
+        }
+        let mut backups = self.destination.backups().map_err(|fault| unreadable(fault.to_string()))?;
         backups.retain(|backup| backup.is_of(name));
         backups.sort_by_key(|backup| Reverse((backup.revision, backup.sequence)));
-        let headers =
-            backups.iter().take(MAX_BACKUPS).filter_map(|backup| read_headers(self.destination, backup, self.identities).ok());
-        headers.map(|headers| Description::of(&headers.attachments)).find(|other| other.k3s.is_some() && is_related(other))
+        for backup in backups.iter().take(MAX_BACKUPS) {
+            let headers =
+                read_headers(self.destination, backup, self.identities).map_err(|fault| unreadable(fault.to_string()))?;
+            if headers.lineage.is_none() && headers.attachments.is_empty() && !self.ledger.has(backup) {
+                let cause = if backup.is_encrypted { "needs its key as --identity FILE" } else { "is damaged, or too old" };
+                return Err(unreadable(format!("{} {cause}", backup.name)));
+            }
+            let other = Description::of(&headers.attachments);
+            if other.k3s.is_some() && is_related(&other) {
+                return Ok(Some(other));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -45,8 +62,11 @@ pub fn for_this_board(carried: &[Attachment], is_same_member: bool, earlier: Opt
     let mut description = Description::of(carried);
     // The newest state may come from a member without k3s.
     if let (None, Some(earlier)) = (&description.k3s, earlier) {
-        let server = description.service.roster().iter().find_map(|board| earlier.find(&board.name, &description));
-        description = server.unwrap_or(description);
+        let found = Vec::from_iter(description.service.roster().iter().map(|board| earlier.find(&board.name, &description)));
+        match found.iter().flatten().flatten().next() {
+            Some(server) => description = server.clone(),
+            None => description.warnings.extend(found.into_iter().filter_map(Result::err)),
+        }
     }
     let is_here = |board: &Board| is_local(&board.authority(PEER_PORT)) == Ok(true);
     let here = description.service.roster().into_iter().find(is_here).map(|board| board.name);
@@ -60,19 +80,22 @@ pub fn for_this_board(carried: &[Attachment], is_same_member: bool, earlier: Opt
     description.is_same_node = is_same_board || is_single;
     let is_of_cluster = description.k3s.is_some() || !description.service.boards.is_empty();
     if is_of_cluster && !description.is_same_node {
-        let own = earlier.and_then(|earlier| earlier.find(&here.clone().unwrap_or_else(host_name), &description));
-        description = description.for_other_board(own)?;
+        let own = earlier.map_or(Ok(None), |earlier| earlier.find(&here.clone().unwrap_or_else(host_name), &description));
+        description = description.for_other_board(own.clone().unwrap_or_default())?;
+        if description.k3s.is_some() {
+            description.warnings.extend(own.err());
+        }
         description.service.board = here;
     }
     description.for_this_card()
 }
 
 impl Description {
-    /// Adapts the description to this card, unless k3s is installed.
-    pub fn for_this_card(self) -> Result<Description> {
-        if k3s::query().is_some() {
-            return Ok(self);
+    /// Moves a custom configuration file to the default path, unless k3s is installed.
+    pub fn for_this_card(mut self) -> Result<Description> {
+        if k3s::query().is_none() {
+            self.use_default_config_file()?;
         }
-        self.for_new_card(&|address| is_local(&SocketAddr::new(address, PEER_PORT).to_string()) == Ok(true))
+        Ok(self)
     }
 }

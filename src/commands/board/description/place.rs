@@ -9,6 +9,7 @@ use bramble_core::error::Fault;
 use bramble_core::pending_file::{parent, sync_dir};
 
 use super::adapt::Description;
+use crate::board::k3s::model::additions::{MANIFESTS, skip_markers};
 use crate::board::k3s::model::files::{CONFIG_DIR, ENCRYPTION_KEY, KEPT_EXTENSION, is_below, is_restorable};
 use crate::board::machine::folder;
 use crate::terminal::Result;
@@ -26,7 +27,10 @@ pub fn can_be_server_dir(dir: &Path, description: &Description) -> bool {
     // An interrupted run may have written these.
     let written = Vec::from_iter(description.files.iter().filter(|file| is_restorable(file.path(), dir) && is_in_place(file)));
     let is_put_back = |path: PathBuf| {
-        written.iter().any(|file| file.path().starts_with(&path)) || path.ends_with("cred") && dir.join(ENCRYPTION_KEY).exists()
+        let has_markers = path.ends_with(MANIFESTS) && !skip_markers(dir).is_empty();
+        has_markers
+            || written.iter().any(|file| file.path().starts_with(&path))
+            || path.ends_with("cred") && dir.join(ENCRYPTION_KEY).exists()
     };
     let is_unused = fs::read_dir(dir).into_iter().flatten().flatten().all(|entry| is_put_back(entry.path()));
     let is_used_by_k3s =
@@ -47,8 +51,9 @@ pub fn write(path: &Path, carried: &Attachment) -> Result<()> {
         keep_aside(path)?;
     }
     // k3s's kubectl reads the configuration as any user.
-    let is_public = path.extension().is_some_and(|extension| extension == "crt" || extension == "pub")
-        || is_below(path, CONFIG_DIR) && carried.mode() & 0o004 != 0;
+    let may_be_public =
+        path.extension().is_some_and(|extension| extension == "crt" || extension == "pub") || is_below(path, CONFIG_DIR);
+    let is_public = may_be_public && carried.mode() & 0o004 != 0;
     folder::write_with_mode(path, contents, if is_public { 0o644 } else { 0o600 })?;
     if parent(path).ends_with("server/cred") {
         let backdate = |file: File| file.set_modified(UNIX_EPOCH + CREDENTIAL_TIME).and_then(|()| file.sync_all());

@@ -9,7 +9,7 @@ use super::variables::{is_among, is_portable};
 use super::{Description, ServiceRecord, service};
 use crate::board::k3s::model::config::DEFAULT_FILE;
 use crate::board::k3s::model::files::NODE_PASSWORD;
-use crate::board::k3s::model::record;
+use crate::board::k3s::model::{installer, record};
 
 fn file(path: &str, text: &str) -> Attachment {
     Attachment::new(Path::new(path), 0o600, text.into()).unwrap()
@@ -51,38 +51,34 @@ fn own_configuration_returns_whole_with_the_peers_version() {
     assert_eq!(adapted.file(DEFAULT_FILE).unwrap().contents(), config.as_bytes());
     assert_eq!(adapted.file(NODE_PASSWORD).unwrap().contents(), b"pi2");
     assert!(adapted.left_out.is_empty());
-    assert!(adapted.k3s.unwrap().installer_line().ends_with("VERSION=v2 sh -s - server --node-ip=10.0.0.2"));
+    assert!(installer::line(&adapted.k3s.unwrap()).ends_with("VERSION=v2 sh -s - server --node-ip=10.0.0.2"));
 }
 
 #[test]
-fn outdated_own_configuration_gives_only_the_boards_settings() {
-    let own = server("pi2", "v1", &["--node-ip=10.0.0.2"], "kubelet-arg: provider-id=pi2\ndisable: servicelb");
-    let adapted = peer().for_other_board(Some(own)).unwrap();
-    assert_eq!(
-        settings(&adapted),
-        "disable=traefik kubelet-arg=max-pods=50,provider-id=pi2 node-ip=10.0.0.2 secrets-encryption=true"
-    );
-    assert_eq!(Vec::from_iter(&adapted.left_out), ["this board's former disable"]);
+fn own_configuration_that_differs_from_the_peers_returns_with_a_warning() {
+    let own = server("pi2", "v1", &["--node-ip=10.0.0.2"], "kubelet-arg: max-pods=20\ndisable: traefik");
+    let adapted = peer().for_other_board(Some(own.clone())).unwrap();
+    assert_eq!(settings(&adapted), settings(&own));
+    assert!(adapted.warnings[0].ends_with(": kubelet-arg, secrets-encryption"), "{:?}", adapted.warnings);
 }
 
 #[test]
-fn new_card_keeps_only_an_address_that_it_has() {
-    for is_local in [true, false] {
-        let adapted = peer().for_new_card(&|_| is_local).unwrap();
-        assert_eq!([settings(&adapted).contains("10.0.0.1"), adapted.left_out.is_empty()], [is_local; 2]);
-    }
-}
-
-#[test]
-fn secrets_and_a_custom_file_move_to_the_default_directory() {
-    let mut description = server("pi1", "v1", &["--vpn-auth=hush", "-c=/opt/k.yaml"], "unused: 1");
+fn custom_file_moves_to_the_default_directory() {
+    let mut description = server("pi1", "v1", &["-c=/opt/k.yaml"], "unused: 1");
     description.files.extend([file("/opt/k.yaml", "a: 1"), file("/opt/k.yaml.d/b.yaml", "b: 2")]);
-    let variables = [("K3S_AGENT_TOKEN", "hush"), ("HTTP_PROXY", "http://me:hush@proxy")];
-    description.k3s.as_mut().unwrap().variables = variables.map(|(name, value)| (name.into(), value.into())).into();
-    let adapted = description.for_new_card(&|_| true).unwrap();
-    assert_eq!(settings(&adapted), "a=1 agent-token=hush b=2 vpn-auth=hush");
-    let line = adapted.k3s.unwrap().installer_line();
-    assert!(!line.contains("hush") && line.contains("USER:PASSWORD@proxy") && line.ends_with(" server"), "{line}");
+    description.use_default_config_file().unwrap();
+    assert_eq!(settings(&description), "a=1 b=2");
+}
+
+#[test]
+fn installer_line_has_no_secret() {
+    let mut record =
+        server("pi1", "v1", &["--vpn-auth=hush1", "--etcd-s3-proxy=http://me:hush2@proxy", "--a=b"], "").k3s.unwrap();
+    let variables = [("K3S_AGENT_TOKEN", "hush3"), ("HTTP_PROXY", "me:hush4@proxy")];
+    record.variables = variables.map(|(name, value)| (name.into(), value.into())).into();
+    let expected =
+        "HTTP_PROXY=<SECRET> K3S_AGENT_TOKEN=<SECRET> sh -s - server --vpn-auth=<SECRET> --etcd-s3-proxy=<SECRET> --a=b";
+    assert_eq!(installer::line(&record).split_once("=v1 ").unwrap().1, expected);
 }
 
 #[test]

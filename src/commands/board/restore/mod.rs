@@ -102,7 +102,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
             let is_encrypted = file.as_ref().is_some_and(|file| file.is_encrypted);
             let resumption =
                 resumption(file.as_ref(), &carried, &encryption::of_backup(&carried, is_encrypted, &reader.identities));
-            return if operation.agree(&plan)? { replace::start(service, resumption) } else { Ok(()) };
+            return if operation.agree(&plan)? { replace::start(service, request, resumption) } else { Ok(()) };
         }
         Present::Intact(_) if is_unfinished && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) => {
             return keep_present(service, operation);
@@ -122,7 +122,8 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     let traces = Traces::gather(service, &candidate, &journal);
     let carried = candidate.backup.as_ref().map_or(&[][..], |checked| &checked.backup.attachments);
     let resumption = resumption(candidate.file.as_ref(), carried, &candidate.encryption);
-    let earlier = source.destination().map(|destination| Earlier { destination, identities: &reader.identities });
+    let earlier =
+        source.destination().map(|destination| Earlier { destination, identities: &reader.identities, ledger: &ledger });
     let files = plan_files(&candidate, request, service, earlier)?;
     let mut plan = candidate.describe(&present);
     traces.describe(&mut plan, &candidate, &present);
@@ -139,7 +140,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     replace::replace(service, &source, request, candidate, &files, &traces, reader)?;
     // The state may have brought settings along.
     opened.reread()?;
-    replace::start(&opened, resumption)
+    replace::start(&opened, request, resumption)
 }
 
 /// Ends an interrupted restore with the store that is in place.

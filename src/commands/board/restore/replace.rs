@@ -12,6 +12,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use bramble_core::backup::{Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, Target, save};
+use bramble_core::escape::shell_argument;
 use bramble_core::ext::{ConfigExt as _, FaultExt as _};
 use bramble_core::server::{DatedRevision, record_restore};
 
@@ -78,7 +79,7 @@ pub fn replace(
 }
 
 /// Starts the service on the restored store, resumes the backups and prints the next steps.
-pub fn start(service: &Service, resumption: Resumption) -> Result<()> {
+pub fn start(service: &Service, request: &RestoreArgs, resumption: Resumption) -> Result<()> {
     let member = service.config.dirs().member;
     let device = || fs::metadata(&member).map(|metadata| metadata.dev()).ok();
     let written_to = device();
@@ -99,21 +100,24 @@ pub fn start(service: &Service, resumption: Resumption) -> Result<()> {
     resumption.apply(service);
     service.print_rejoin_step();
     if service.config.initial_cluster.len() <= 1 {
-        print_cluster_step(&cluster.roster(), record.as_ref());
+        print_cluster_step(&cluster.roster(), record.as_ref(), &request.identity);
     }
     print_step_after_replacement(record.as_ref());
     Ok(())
 }
 
 /// Tells the owner of a new card how the restored store gets its other `boards` back.
-fn print_cluster_step(boards: &[Board], record: Option<&K3sRecord>) {
+fn print_cluster_step(boards: &[Board], record: Option<&K3sRecord>, identities: &[String]) {
     let arguments = match boards {
         [] if record.is_some_and(|record| !record.is_single) => "NAME=ADDRESS...".to_owned(),
         [] | [_] => return,
         boards => Vec::from_iter(boards.iter().map(Board::argument)).join(" "),
     };
+    // A pipe from the shell cannot be read again.
+    let word = |file: &String| if Path::new(file).is_file() { shell_argument(file) } else { "FILE".to_owned() };
+    let flags: String = identities.iter().map(|file| format!(" --identity {}", word(file))).collect();
     println_escaped!(
-        "Next, install Bramble on the other boards, and run here or on a laptop: bramble cluster init {arguments} --ssh"
+        "Next, install Bramble on the other boards, and run here or on a laptop: bramble cluster init {arguments} --ssh{flags}"
     );
 }
 

@@ -1,13 +1,14 @@
 //! The arguments of the commands that run where the CA is.
 
 use argh::{ArgsInfo, FromArgs};
+use bramble_core::backup::Identities;
 use bramble_core::config::lossless;
 
 use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::coordinator::workspace::Options;
 use crate::board::cluster::pki::roster::{Board, parse_address};
-use crate::board::k3s::several::grow;
+use crate::board::k3s::several::{Terms, grow};
 use crate::board::remote::ssh::Ssh;
 use crate::ctl::Exit;
 use crate::terminal::Consent;
@@ -46,11 +47,11 @@ macro_rules! folder_command {
         }
 
         impl $name {
-            /// Runs `command` with the shared options.
-            pub fn run(&self, command: &Command) -> Result<(), Exit> {
+            /// Runs `command` with the shared options. `identities` are the values of `--identity`.
+            pub fn run(&self, command: &Command, identities: &[String]) -> Result<(), Exit> {
                 let ssh = Ssh::new(self.ssh, self.ssh_user.as_deref())?;
                 let consent = Consent { dry_run: self.dry_run, yes: self.yes };
-                run(command, &Options { ssh, ..options(self.out.as_deref(), self.days, consent)? })
+                run(command, identities, &Options { ssh, ..options(self.out.as_deref(), self.days, consent)? })
             }
         }
     };
@@ -60,12 +61,15 @@ folder_command! {
     /// Create a CA and a folder for each board.
     #[argh(
         name = "init",
-        example = "{command_name} pi1 pi2 pi3 --ssh\n{command_name} pi1=192.168.1.11 pi2=pi2.local pi3=192.168.1.13,10.0.0.13"
+        example = "{command_name} pi1=192.168.1.11 pi2=192.168.1.12 pi3=192.168.1.13 --ssh\n{command_name} pi1 pi2=pi2.local pi3=192.168.1.13,10.0.0.13"
     )]
     struct Init {
         /// NAME or NAME=ADDRESS[,ADDRESS...]; the one with data keeps it (without --ssh, name it first)
         #[argh(positional, arg_name = "board...")]
         pub boards: Vec<String>,
+        /// file with the secret key of encrypted backups, which have a new card's own settings (repeatable)
+        #[argh(option, arg_name = "file")]
+        pub identity: Vec<String>,
     }
 }
 
@@ -76,6 +80,9 @@ folder_command! {
         /// NAME or NAME=ADDRESS[,ADDRESS...]
         #[argh(positional, arg_name = "board...")]
         pub boards: Vec<String>,
+        /// file with the secret key of encrypted backups, which have a new card's own settings (repeatable)
+        #[argh(option, arg_name = "file")]
+        pub identity: Vec<String>,
     }
 }
 
@@ -92,6 +99,9 @@ folder_command! {
         /// also revoke the keys on the dead board's card
         #[argh(switch)]
         pub revoke: bool,
+        /// file with the secret key of encrypted backups, which have a new card's own settings (repeatable)
+        #[argh(option, arg_name = "file")]
+        pub identity: Vec<String>,
     }
 }
 
@@ -141,6 +151,9 @@ folder_command! {
         /// the address of a board, if all have moved since this copy of the directory
         #[argh(positional, arg_name = "[address...]")]
         pub addresses: Vec<String>,
+        /// file with the secret key of encrypted backups, which have a new card's own settings (repeatable)
+        #[argh(option, arg_name = "file")]
+        pub identity: Vec<String>,
     }
 }
 
@@ -179,10 +192,13 @@ impl Client {
     }
 }
 
-fn run(command: &Command, options: &Options) -> Result<(), Exit> {
+fn run(command: &Command, identities: &[String], options: &Options) -> Result<(), Exit> {
+    if !identities.is_empty() && !options.ssh.is_enabled {
+        return Err(Exit::bad_args("--identity needs --ssh"));
+    }
+    let identities = Identities::read_text(&Vec::from_iter(identities.iter().map(|file| lossless::path(file))))?;
     let boards = coordinator::run(command, options)?;
-    grow::invite(command, &boards, &options.ssh);
-    Ok(())
+    Ok(grow::invite(command, &boards, &Terms { identities, accepts_loss: options.consent.yes }, &options.ssh)?)
 }
 
 /// Validates `--out` and `--days`.

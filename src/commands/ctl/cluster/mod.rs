@@ -120,26 +120,29 @@ impl Run for Cluster {
         match self.command {
             Subcommand::Status(ClusterStatus { check }) => Status { check }.run(line),
             _ if let Err(exit) = Format::require_simple(line, "cluster") => Err(exit),
-            Subcommand::Init(init) => init.run(&Command::Init(parse_boards(&init.boards)?)),
+            Subcommand::Init(init) => init.run(&Command::Init(parse_boards(&init.boards)?), &init.identity),
             Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => {
                 Ok(install::run(&folder, &InstallArgs { new_cluster, no_wait, remove, yes }, &invocation(dry_run, yes)?)?)
             }
-            Subcommand::Add(add) => add.run(&Command::Add(parse_boards(&add.boards)?)),
+            Subcommand::Add(add) => add.run(&Command::Add(parse_boards(&add.boards)?), &add.identity),
             Subcommand::Replace(replace) => {
                 let successor = replace.board.as_deref().map(Board::parse).transpose().map_err(Exit::bad_args)?;
-                replace.run(&Command::Replace { dead: replace.dead.clone(), successor, revokes: replace.revoke })
+                replace
+                    .run(&Command::Replace { dead: replace.dead.clone(), successor, revokes: replace.revoke }, &replace.identity)
             }
-            Subcommand::Renew(renew) => renew.run(&Command::Renew),
+            Subcommand::Renew(renew) => renew.run(&Command::Renew, &[]),
             Subcommand::Move(moved) if moved.boards.is_empty() || moved.boards.iter().any(|text| !text.contains('=')) => {
                 Err(Exit::bad_args("name each board with its new address, as NAME=ADDRESS"))
             }
-            Subcommand::Move(moved) => moved.run(&Command::Move(parse_boards(&moved.boards)?)),
+            Subcommand::Move(moved) => moved.run(&Command::Move(parse_boards(&moved.boards)?), &[]),
             Subcommand::Remove(remove) if remove.boards.is_empty() => Err(Exit::bad_args("name at least one board")),
-            Subcommand::Remove(remove) => remove.run(&Command::Remove(remove.boards.clone())),
+            Subcommand::Remove(remove) => remove.run(&Command::Remove(remove.boards.clone()), &[]),
             Subcommand::Client(client) => Ok(clients::issue(&client.options()?, &client.name)?),
-            Subcommand::Revoke(revoke) => revoke.run(&Command::Revoke { name: revoke.name.clone(), keeps_card: revoke.keep }),
-            Subcommand::Sync(sync) => sync.run(&Command::Sync(parse_addresses(&sync.addresses)?)),
-            Subcommand::NewCa(new_ca) => new_ca.run(&Command::NewCa(parse_addresses(&new_ca.addresses)?)),
+            Subcommand::Revoke(revoke) => {
+                revoke.run(&Command::Revoke { name: revoke.name.clone(), keeps_card: revoke.keep }, &[])
+            }
+            Subcommand::Sync(sync) => sync.run(&Command::Sync(parse_addresses(&sync.addresses)?), &sync.identity),
+            Subcommand::NewCa(new_ca) => new_ca.run(&Command::NewCa(parse_addresses(&new_ca.addresses)?), &[]),
             Subcommand::Recover(Recover { board, yes, dry_run }) => {
                 Ok(recover::run(board.as_deref(), &invocation(dry_run, yes)?)?)
             }

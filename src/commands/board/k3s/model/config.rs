@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::Attachment;
@@ -215,6 +216,16 @@ pub fn split_flag(word: &str) -> (&str, &str) {
     let flag = word.trim_start_matches('-');
     let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
     (long_name(name), value)
+}
+
+/// The addresses that a board must have for this setting. An advertised one may instead be a router's.
+pub fn bound_addresses(name: &str, value: &str) -> Vec<IpAddr> {
+    let (name, value) = if name.ends_with("-arg") { split_flag(value) } else { (name, value) };
+    if !["address", "bind-address", "healthz-bind-address", "metrics-bind-address", "node-ip"].contains(&name) {
+        return Vec::new();
+    }
+    let parse = |text: &str| text.parse().or_else(|_| text.parse::<SocketAddr>().map(|socket| socket.ip())).ok();
+    value.split(',').filter_map(parse).filter(|address| !address.is_loopback() && !address.is_unspecified()).collect()
 }
 
 /// The name of the setting that a variable makes.

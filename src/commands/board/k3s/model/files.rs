@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{Attachment, Attachments};
@@ -71,13 +72,28 @@ impl Configuration {
             let room = MAX_BYTES.saturating_sub(self.files.iter().map(|file| file.contents().len()).sum());
             match Attachments::collect(std::slice::from_ref(&path)).as_deref() {
                 Ok([file]) if self.files.iter().any(|known| known.path() == file.path()) => {}
-                Ok([file]) if file.contents().len() <= room && self.files.len() < MAX_FILES => self.files.push(file.clone()),
+                Ok([file]) if file.contents().len() <= room && self.files.len() < MAX_FILES => {
+                    self.files.push(with_effective_mode(file))
+                }
                 _ if self.missing.contains(&path) => {}
                 _ => rejected.push(path),
             }
         }
         rejected
     }
+}
+
+/// Records a file in a private directory as private, because a restore creates its directories anew.
+fn with_effective_mode(file: &Attachment) -> Attachment {
+    let target = file.path().canonicalize().unwrap_or_default();
+    let is_private = [file.path(), &target].into_iter().filter_map(Path::parent).any(is_private_dir);
+    let mode = if is_private { file.mode() & 0o700 } else { file.mode() };
+    Attachment::new(file.path(), mode, file.contents().to_vec()).expect("the path is that of an attachment")
+}
+
+/// Whether other users cannot enter `dir`.
+pub fn is_private_dir(dir: &Path) -> bool {
+    dir.ancestors().any(|dir| fs::metadata(dir).is_ok_and(|metadata| metadata.mode() & 0o001 == 0))
 }
 
 /// Whether k3s, Bramble or the operating system writes the file.

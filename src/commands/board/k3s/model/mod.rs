@@ -14,12 +14,16 @@
 //! node.rs          what the store holds about a node
 //! record.rs        the version and flags that backups carry
 //! files.rs         the files that they carry
+//! additions.rs     the owner's files that no setting names
+//! installer.rs     the line that installs the recorded k3s
+//! prerequisites.rs what a card lacks before that k3s can start
 //! coverage.rs      whether they have everything
 //! snapshots.rs     translates the settings of k3s's etcd snapshots
 //! journal.rs       the record of an unfinished `k3s switch` or `k3s leave`
 //! handover.rs      the same for several servers
 //! ```
 
+pub mod additions;
 pub mod config;
 mod coverage;
 pub mod datastore;
@@ -30,8 +34,10 @@ pub mod files;
 mod follow;
 pub mod handover;
 pub mod installation;
+pub mod installer;
 pub mod journal;
 pub mod node;
+pub mod prerequisites;
 pub mod record;
 pub mod report;
 pub mod snapshots;

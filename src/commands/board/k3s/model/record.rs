@@ -1,16 +1,17 @@
 //! How k3s was installed: its version, flags and variables, and the service's settings for it. Backups carry this as a file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use bramble_core::backup::Attachment;
-use bramble_core::escape::shell_argument;
 use serde::{Deserialize, Serialize};
 
 use super::config::Settings;
-use super::drop_in;
+use super::files::{CONFIG_DIR, is_private_dir};
 use super::installation::{Installation, host_name};
+use super::{additions, drop_in};
+use crate::board::machine::mounts::Mounts;
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::Tuning;
 use crate::terminal::{Result, failure};
@@ -35,9 +36,18 @@ pub struct K3sRecord {
     /// Release 0.5.0 neither writes nor reads this field and the next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_name: Option<String>,
-    /// The names of the unit's other variables, and the paths of the files that were beyond the limits.
+    /// The names of the unit's other variables, and the paths of the files that backups do not carry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
+    /// The `.skip` files, relative to `server/manifests`. Releases before 0.7.0 neither write nor read this field and the following.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skip_markers: Vec<String>,
+    /// The mount points that hold k3s's data and its local volumes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub mounts: BTreeSet<PathBuf>,
+    /// Whether other users cannot enter `/etc/rancher/k3s`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_config_private: bool,
 }
 
 impl K3sRecord {
@@ -62,6 +72,9 @@ impl K3sRecord {
             // A cluster's store stays closed on a new card too, until the board has its folder again.
             tuning: Tuning { tls: service.tuning.tls || service.boards.is_some(), ..service.tuning.clone() },
             host_name: Some(host_name()),
+            skip_markers: additions::skip_markers(&k3s.settings.server_dir()),
+            mounts: data_mounts(&k3s.settings),
+            is_config_private: is_private_dir(Path::new(CONFIG_DIR)),
             left_out: others
                 .into_iter()
                 .map(|(name, _)| name)
@@ -81,40 +94,24 @@ impl K3sRecord {
         Settings::of_files(&self.flags, &Vec::from_iter(self.variables.clone()), files)
     }
 
-    /// The owner's step if k3s would register this machine as another node than the recorded one.
-    pub fn host_name_step(&self, files: &[Attachment]) -> Option<String> {
-        let settings = self.settings(files).ok()?;
-        let node = settings.node_name(self.host_name.as_ref()?);
-        let host = host_name();
-        if settings.node_name(&host) == node {
-            return None;
-        }
-        Some(format!(
-            "This host is called {host}, but the node is {node}, and local volumes are bound to that name. Before k3s starts, \
-             correct /etc/hosts, and run: sudo hostnamectl set-hostname {}",
-            shell_argument(&node)
-        ))
-    }
-
     /// The record as a carried file.
     pub fn to_file(&self) -> Result<Attachment> {
         let json = serde_json::to_vec(self).map_err(|error| failure(format!("cannot record k3s's settings: {error}")))?;
         Ok(Attachment::new(Path::new(PATH), 0o600, json)?)
     }
+}
 
-    /// The command that installs the same k3s. It may hold secrets, such as the agents' token.
-    pub fn installer_line(&self) -> String {
-        let version = self.k3s_version.iter().map(|version| ("INSTALL_K3S_VERSION", version));
-        let variables = self.variables.iter().map(|(name, value)| (name.as_str(), value)).filter(|(name, _)| is_passed_on(name));
-        let assignments: String =
-            version.chain(variables).map(|(name, value)| format!("{name}={} ", shell_argument(value))).collect();
-        let flags: String = self.flags.iter().map(|flag| format!(" {}", shell_argument(flag))).collect();
-        format!("curl -sfL https://get.k3s.io | {assignments}sh -s - server{flags}")
-    }
+fn data_mounts(settings: &Settings) -> BTreeSet<PathBuf> {
+    let Ok(mounts) = Mounts::current() else { return BTreeSet::new() };
+    let server_dir = settings.server_dir();
+    let volumes = settings
+        .get("default-local-storage-path")
+        .map_or(server_dir.with_file_name("storage"), |path| path.value.as_str().into());
+    [server_dir, volumes].iter().filter_map(|dir| Some(mounts.holding(dir)?.point.clone())).collect()
 }
 
 /// Whether k3s's installer writes this variable to the unit's file, and the record needs it.
-fn is_passed_on(name: &str) -> bool {
+pub(super) fn is_passed_on(name: &str) -> bool {
     let is_known = name.starts_with("K3S_") || name.starts_with("CONTAINERD_") || name.to_ascii_uppercase().ends_with("_PROXY");
     let is_provided = name.starts_with("K3S_DATASTORE_") || name.starts_with("K3S_TOKEN");
     is_known && !is_provided && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
@@ -146,12 +143,14 @@ mod tests {
         assert_eq!(parse(&FORMAT_1.replace(":1,", ":2,")), None);
         let extended = FORMAT_1.replace("}}}", r#"}},"host_name":"pi1","left_out":["GOGC"]}"#);
         assert_eq!(parse(&extended).unwrap().to_file().unwrap().contents(), extended.as_bytes());
+        let latest = extended.replace("]}", r#"],"skip_markers":["a.yaml.skip"],"mounts":["/ssd"],"is_config_private":true}"#);
+        assert_eq!(parse(&latest).unwrap().to_file().unwrap().contents(), latest.as_bytes());
     }
 
     #[test]
     fn installer_line_keeps_the_records_text_from_the_shell() {
         let expected = "curl -sfL https://get.k3s.io | INSTALL_K3S_VERSION='v1.34.1+k3s1' K3S_KUBECONFIG_MODE=644 \
                         sh -s - server --secrets-encryption '--node-label=a=$(b c)'";
-        assert_eq!(parse(FORMAT_1).unwrap().installer_line(), expected);
+        assert_eq!(super::super::installer::line(&parse(FORMAT_1).unwrap()), expected);
     }
 }

@@ -5,13 +5,13 @@ use bramble_core::finding::Finding;
 use bramble_core::finding::Severity::Warning;
 use bramble_core::server::K3sReport;
 
-use super::coverage;
 use super::facts::{K3sFacts, carried_files};
 use super::handover::{Handover, UNFINISHED};
 use super::installation::{Installation, Role};
 use super::record::K3sRecord;
 use super::state::{self, CONTINUE, RESTART, SHOW_INSTALLER, SWITCH, State};
 use super::token::Fit;
+use super::{coverage, installer, prerequisites};
 use crate::board::machine::service::Service;
 use crate::board::machine::{access, folder};
 use crate::terminal::{CommandError, Result, print_lines};
@@ -50,9 +50,13 @@ impl Assessment {
         let mut lines = vec![("k3s", self.report.summary.clone())];
         for Finding { severity, message, command, .. } in &self.report.findings {
             lines.push((severity.name(), message.clone()));
-            let record =
-                if command.as_deref() == Some(SHOW_INSTALLER) { K3sRecord::find(&carried_files(&self.service)) } else { None };
-            let command = record.map(|record| record.installer_line()).or(command.clone());
+            let mut command = command.clone();
+            if command.as_deref() == Some(SHOW_INSTALLER)
+                && let Some(record) = K3sRecord::find(&carried_files(&self.service))
+            {
+                lines.extend(prerequisites::missing(Some(&record)).into_iter().map(|line| ("", line)));
+                command = Some(installer::line(&record));
+            }
             lines.extend(command.map(|command| ("", format!("run: {command}"))));
         }
         let Some(facts) = self.facts.as_ref().filter(|facts| State::of(facts) == State::Switched) else { return lines };
@@ -139,14 +143,12 @@ pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
 
 /// Prints how to install k3s as `record` describes it, unless it is installed in that way.
 pub fn print_installer_step(record: Option<&K3sRecord>, service: &Service) {
-    let installed =
-        Installation::read().ok().filter(|k3s| k3s.unit.is_some()).map(|k3s| K3sRecord::of(&k3s, service).installer_line());
-    match (record.map(K3sRecord::installer_line), installed) {
-        (Some(line), None) => {
-            print_lines("", record.and_then(|record| record.host_name_step(&carried_files(service))));
-            println_escaped!("Then install k3s as it was: {line}");
-        }
-        (Some(line), Some(installed)) if line != installed => {
+    let installed = Installation::read().ok().filter(|k3s| k3s.unit.is_some()).map(|k3s| K3sRecord::of(&k3s, service));
+    print_lines("", prerequisites::missing(record));
+    match (record, installed) {
+        (Some(record), None) => println_escaped!("Then install k3s as it was: {}", installer::line(record)),
+        (Some(record), Some(installed)) if !installer::is_same(record, &installed) => {
+            let line = installer::line(record);
             println_escaped!("Warning: this cluster's k3s had another version or other flags. To install that one: {line}");
         }
         (None, None) => println_escaped!("Then install k3s with its old settings. On any other k3s server, restart it."),

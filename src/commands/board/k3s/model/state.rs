@@ -17,7 +17,7 @@ pub const FRESH: &str = "sudo bramble k3s switch --fresh";
 pub const LEAVE: &str = Direction::Leave.line();
 pub const RESTORE: &str = "sudo bramble restore";
 pub const RESTART: &str = "sudo systemctl restart k3s";
-/// It prints the installer's line, which may hold secrets.
+/// It prints the installer's line, and what the card still lacks.
 pub const SHOW_INSTALLER: &str = "sudo bramble k3s status";
 
 /// Why a switch does not convert such an etcd, and the command that does.

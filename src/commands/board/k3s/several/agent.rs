@@ -84,9 +84,9 @@ fn serve() -> Result<()> {
                 respond(operation::run(Kind::Servers, None, invocation, |_| inspect::named(&boards, this)))
             }
             AgentRequest::Invite => respond(invitation::issue()),
-            AgentRequest::Accept(invitation) => {
-                respond(operation::run(Kind::Servers, None, invocation, |operation| invitation::accept(&invitation, operation)))
-            }
+            AgentRequest::Accept(invitation, terms) => respond(operation::run(Kind::Servers, None, invocation, |operation| {
+                invitation::accept(&invitation, &terms, operation)
+            })),
             AgentRequest::Claim if !has_claimed => {
                 has_claimed = true;
                 respond(claim().and_then(|()| inspect::verified_record()));

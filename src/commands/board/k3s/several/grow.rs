@@ -3,46 +3,63 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::invitation::Invitation;
+use super::invitation::{Accepted, Instructions, Invitation, Terms};
 use super::protocol::AgentRequest;
 use super::session::Session;
 use crate::board::cluster::coordinator::Surveyed;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::remote::ssh::Ssh;
-use crate::terminal::{CommandError, Result};
+use crate::terminal::{CommandError, Result, failure, print_lines};
 
-/// Invites the boards that `command` has set up, and prints their installers' lines. The cluster works without that, so a failure is
-/// only a warning.
-pub fn invite(command: &Command, boards: &[Surveyed], ssh: &Ssh) {
+/// Invites the boards that `command` has set up, and prints their installers' lines. The cluster works without that, and a board may
+/// have another release, so only withheld settings are an error.
+pub fn invite(command: &Command, boards: &[Surveyed], terms: &Terms, ssh: &Ssh) -> Result<()> {
     let mut hosts = Vec::from_iter(boards.iter().filter(|found| can_invite(command, found)));
     hosts.sort_by_key(|Surveyed { was_member, traits, .. }| {
         Reverse((*was_member, traits.has_settings, traits.has_destination, traits.is_server))
     });
-    let Some(best) = hosts.first() else { return };
+    let Some(best) = hosts.first() else { return Ok(()) };
     let is_source = |found: &Surveyed| found.board == best.board && !lacks_destination(found, &hosts);
     let guests = Vec::from_iter(boards.iter().filter(|found| !is_source(found) && is_guest(command, found, &hosts)));
     if guests.is_empty() {
-        return;
+        return Ok(());
     }
     let invitation = match gather(&hosts, ssh) {
         Ok(invitation) => invitation,
-        Err(error) => return warn(&error),
+        Err(error) => {
+            warn(&error);
+            return Ok(());
+        }
     };
-    let mut ready: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for Surveyed { board, .. } in guests {
-        match Session::open(ssh, board).and_then(|mut session| session.call(&AgentRequest::Accept(invitation.clone()))) {
-            Ok(Some(line)) => ready.entry(line).or_default().push(&board.name),
-            Ok(None) => {}
+    let mut ready: BTreeMap<Instructions, Vec<&str>> = BTreeMap::new();
+    let mut withheld = Vec::new();
+    for Surveyed { board, was_member, traits } in guests {
+        let mut terms = terms.clone();
+        // A working server needs no backup, so it does not see the secret keys.
+        if *was_member && traits.is_server && matches!(command, Command::Sync(_)) {
+            terms.identities.clear();
+        }
+        match Session::open(ssh, board).and_then(|mut session| session.call(&AgentRequest::Accept(invitation.clone(), terms))) {
+            Ok(Accepted::Server(instructions)) => ready.entry(instructions).or_default().push(&board.name),
+            Ok(Accepted::Member) => {}
+            Ok(Accepted::Withheld(why)) => withheld.push(why),
             Err(error) => warn(&error),
         }
     }
-    for (line, names) in &ready {
-        println_escaped!("k3s's token is in place on {}. To make such a board a server, run there:", names.join(", "));
-        println_escaped!("  {line}");
+    for (Instructions { line, prerequisites, .. }, names) in &ready {
+        println_escaped!("k3s's token is in place on {}. To make such a board a server, continue there.", names.join(", "));
+        print_lines("", prerequisites);
+        println_escaped!("Install k3s: {line}");
     }
-    if !ready.is_empty() && matches!(command, Command::Init(_) | Command::Add(_)) {
+    if ready.keys().any(|instructions| instructions.needs_sync) {
         println_lossy!("Then run `bramble cluster sync --ssh` here, which gives the new servers the longer leases.");
     }
+    if withheld.is_empty() {
+        return Ok(());
+    }
+    Err(failure(withheld.join("; "))
+        .outcome("The member runs, but do not install k3s there yet")
+        .remedy("Correct that, and run this command again. To go on with only the other servers' shared settings, add --yes"))
 }
 
 fn can_invite(command: &Command, found: &Surveyed) -> bool {

@@ -4,8 +4,9 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bramble_core::backup::{Attachments, Destination, Identities};
+use bramble_core::backup::{Attachments, Destination, Identities, Ledger};
 use bramble_core::error::Fault;
+use bramble_core::ext::ConfigExt as _;
 use serde::{Deserialize, Serialize};
 
 use crate::board::backup::{Resumption, installed_destination};
@@ -14,12 +15,14 @@ use crate::board::description::{Description, Earlier, Files, Incoming, KUBEADM_P
 use crate::board::k3s::model::facts::ask_for_bootstrap;
 use crate::board::k3s::model::files::NODE_PASSWORD;
 use crate::board::k3s::model::node::{self, NodeRole};
-use crate::board::k3s::model::{Datastore, Fit, Installation, K3sFacts, K3sRecord, Role, Tokens, carried_files, report};
+use crate::board::k3s::model::{
+    Datastore, Fit, Installation, K3sFacts, K3sRecord, Role, Tokens, carried_files, installer, prerequisites, report,
+};
 use crate::board::machine::folder;
 use crate::board::machine::service::encryption::Encryption;
 use crate::board::machine::service::{Restart, Service};
 use crate::board::operation::Operation;
-use crate::terminal::{Plan, Result, failure, print_lines};
+use crate::terminal::{Plan, Result, failure, warn};
 
 const CA_VARIABLE: &str = "AWS_CA_BUNDLE";
 
@@ -31,6 +34,35 @@ pub struct Invitation {
     /// Whether they describe a k3s server.
     pub has_k3s: bool,
     pub destination: Option<SharedDestination>,
+}
+
+/// The owner's part of an invitation. It is neither printed nor stored.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Terms {
+    /// The secret keys of the backups, as in an identity file.
+    pub identities: String,
+    /// Whether a board whose own settings are unreadable gets the shared ones instead.
+    pub accepts_loss: bool,
+}
+
+/// The result of an invitation.
+#[derive(Serialize, Deserialize)]
+pub enum Accepted {
+    /// The board needs no installation of k3s.
+    Member,
+    Server(Instructions),
+    /// The board has not got k3s's files, for this reason.
+    Withheld(String),
+}
+
+/// The steps that make a board a k3s server.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Instructions {
+    /// The installer's line.
+    pub line: String,
+    pub prerequisites: Vec<String>,
+    /// Whether the board gets the elections' timings only once it is known to be a server.
+    pub needs_sync: bool,
 }
 
 /// A destination of backups with its keys, which no description has.
@@ -79,8 +111,8 @@ impl SharedDestination {
     }
 }
 
-/// Gives this member the settings that it lacks. If it can now become a k3s server, returns the installer's line.
-pub fn accept(invitation: &Invitation, operation: &Operation) -> Result<Option<String>> {
+/// Gives this member the settings that it lacks.
+pub fn accept(invitation: &Invitation, terms: &Terms, operation: &Operation) -> Result<Accepted> {
     let service = &Service::inspect()?;
     let (_, board) = service.boards.as_ref().ok_or_else(|| failure("this board has not joined the cluster"))?;
     let scratch = tempfile::tempdir_in("/run").map_err(|error| Fault::io("create a directory in", Path::new("/run"), &error))?;
@@ -95,8 +127,29 @@ pub fn accept(invitation: &Invitation, operation: &Operation) -> Result<Option<S
         other => other.max(peer.encryption.clone()).max(Encryption::of(shared.map_or("", |shared| &shared.recipients))),
     };
     let resumption = Resumption::like_peer(service, names, destination, &encryption)?;
-    let description = adapt(peer, board, resumption.destination().cloned().or(installed_destination(service)))?;
-    let installer_line = apply(&description, service, board, operation)?;
+    let identities = &Identities::parse(&terms.identities).unwrap_or_default();
+    let ledger = &Ledger::load(&service.config.dirs().member);
+    let own = match &resumption.destination().cloned().or(installed_destination(service)) {
+        Some(destination) => Earlier { destination, identities, ledger }.find(&board.name, &peer),
+        None => Ok(None),
+    };
+    let mut description = peer.for_other_board(own.clone().unwrap_or_default())?.for_this_card()?;
+    let former_role = node::role(service, &board.name);
+    if let (Some(record), Some(_)) = (&mut description.k3s, former_role) {
+        record.host_name.get_or_insert_with(|| board.name.clone());
+    }
+    let mut obstacle = None;
+    match own {
+        Err(why) if terms.accepts_loss => description.warnings.push(why),
+        Err(why) => obstacle = Some(why),
+        Ok(None) if former_role.is_some() || !board.replaces.is_empty() => {
+            description
+                .warnings
+                .push("no backup with this board's own settings, such as its node-name and taints, was found".into());
+        }
+        Ok(_) => {}
+    }
+    let accepted = apply(&description, obstacle, former_role, service, board, operation)?;
     resumption.apply(&Service::inspect()?);
     let changed = Service::inspect()?;
     if is_restart_due(&changed)?
@@ -104,47 +157,56 @@ pub fn accept(invitation: &Invitation, operation: &Operation) -> Result<Option<S
     {
         println_escaped!("Warning: the service's new settings are not in force yet: {error}.");
     }
-    Ok(installer_line)
+    Ok(accepted)
 }
 
-/// Writes the files and the settings. Returns the same as [`accept`].
-fn apply(description: &Description, service: &Service, board: &Board, operation: &Operation) -> Result<Option<String>> {
+/// Writes the files and the settings. An `obstacle` withholds k3s's, because a later run would not replace them.
+fn apply(
+    description: &Description,
+    obstacle: Option<String>,
+    former_role: Option<NodeRole>,
+    service: &Service,
+    board: &Board,
+    operation: &Operation,
+) -> Result<Accepted> {
     let bootstrap = ask_for_bootstrap(service).map_err(failure)?;
     let k3s = Installation::read()?;
     let facts = K3sFacts::ask(&k3s, service);
     let token = Tokens::of_carried(&description.files).fit(bootstrap.as_ref().map(|data| &*data.key), true);
     let describes_server = token == Fit::Recoverable && description.k3s.is_some();
-    let former_role = node::role(service, &board.name);
     let becomes_server = describes_server && former_role != Some(NodeRole::Agent) && is_vacant(&k3s, service, description);
     let was_installed_first = facts.is_installed() && !facts.runs_on_store() && !facts.has_record;
-    let files =
-        Files::for_member(becomes_server.then_some(&k3s), service, Incoming { description, bootstrap: bootstrap.as_ref() })?;
+    let obstacle = if becomes_server || describes_server && was_installed_first { obstacle } else { None };
+    let files = Files::for_member(
+        (becomes_server && obstacle.is_none()).then_some(&k3s),
+        service,
+        Incoming { description, bootstrap: bootstrap.as_ref() },
+    )?;
     let mut plan = Plan::default();
     files.describe(&mut plan);
     operation.agree(&plan)?;
     files.put_back()?;
+    if let Some(why) = obstacle {
+        // With a token that fits, an earlier run has put the settings back.
+        return Ok(if becomes_server && facts.fit() == Fit::Fits { Accepted::Member } else { Accepted::Withheld(why) });
+    }
     if describes_server && (was_installed_first || !Path::new(NODE_PASSWORD).exists()) {
         node::forget_password(service, &board.name);
     }
     if describes_server && was_installed_first {
         // `k3s switch --continue` takes the files from there.
         files.update_carried(service)?;
+        warn(&description.warnings);
         report::print_problem();
     }
-    let (true, Some(mut record)) = (becomes_server, description.k3s.clone()) else { return Ok(None) };
+    let (true, Some(record)) = (becomes_server, &description.k3s) else { return Ok(Accepted::Member) };
     point_at_cluster(former_role.is_some() || description.is_same_node || !board.replaces.is_empty())?;
-    if former_role.is_some() {
-        record.host_name.get_or_insert_with(|| board.name.clone());
-    }
-    print_lines("", record.host_name_step(&description.files));
-    Ok(Some(record.installer_line()))
-}
-
-/// The invitation's description, with the own settings of `board` if `destination` has backups of its last card.
-fn adapt(peer: Description, board: &Board, destination: Option<Destination>) -> Result<Description> {
-    let identities = &Identities::default();
-    let own = destination.and_then(|destination| Earlier { destination: &destination, identities }.find(&board.name, &peer));
-    peer.for_other_board(own)?.for_this_card()
+    let needs_sync = !Installation::read()?.drop_in.has_server_settings();
+    Ok(Accepted::Server(Instructions {
+        prerequisites: prerequisites::missing(Some(record)),
+        line: installer::line(record),
+        needs_sync,
+    }))
 }
 
 /// Whether the board has neither Kubernetes nor the files of another cluster. It warns of the latter.

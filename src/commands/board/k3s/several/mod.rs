@@ -26,3 +26,5 @@ mod leave;
 pub mod plan;
 pub mod protocol;
 mod session;
+
+pub use invitation::Terms;

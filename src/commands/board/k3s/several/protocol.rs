@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::invitation::Invitation;
+use super::invitation::{Invitation, Terms};
 use crate::board::k3s::model::{Direction, Handover, Stage};
 use crate::terminal::CommandError;
 
@@ -104,8 +104,8 @@ pub enum AgentRequest {
     },
     /// Returns an invitation for another board.
     Invite,
-    /// Returns the installer's line, if the board can now become a k3s server.
-    Accept(Invitation),
+    /// Returns whether the board can now become a k3s server.
+    Accept(Invitation, Terms),
 }
 
 /// A board before the command.

@@ -22,7 +22,7 @@ use crate::board::k3s::model::installation::EXTRACTED_DIRS;
 use crate::board::k3s::model::journal::Source;
 use crate::board::k3s::model::{
     Datastore, Direction, Installation, Journal, K3sRecord, Snapshots, StoreKind, carried_files, datastore, elections, facts,
-    report,
+    installer, prerequisites, report,
 };
 use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
@@ -30,7 +30,7 @@ use crate::board::machine::service::{Service, k3s};
 use crate::board::machine::store::{self, Aside, Store, Summary};
 use crate::board::operation::Operation;
 use crate::terminal::progress::with_steps;
-use crate::terminal::{Plan, Result, choose, failure};
+use crate::terminal::{Plan, Result, choose, failure, print_lines};
 
 /// Runs the command.
 pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Result<()> {
@@ -49,7 +49,7 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
     } else {
         println_lossy!("k3s is already set to use Bramble.");
         if let (false, Some(record)) = (node.facts.is_installed(), K3sRecord::find(&carried_files(&node.service))) {
-            print_installer_line(&record);
+            print_installer_line(Some(&record));
         }
         if is_wanted && node.facts.runs_on_store() && needs_tombstone(node) && operation.agree(&Plan::default())? {
             sqlite::retire(&node.k3s.sqlite_path())?;
@@ -224,10 +224,10 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
     let service = &node.service;
     service.enable()?;
     let revision = service.start_for_revision()?;
-    match (node.facts.is_installed(), record) {
-        (false, None) => println_escaped!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
-        (false, Some(record)) => print_installer_line(record),
-        (true, _) => report::print_installer_step(record, service),
+    if node.facts.is_installed() {
+        report::print_installer_step(record, service);
+    } else {
+        print_installer_line(record);
     }
     if service.boards.is_none() && service.config.initial_cluster.len() > 1 {
         println_escaped!(
@@ -245,8 +245,12 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
     }
 }
 
-fn print_installer_line(record: &K3sRecord) {
-    println_escaped!("k3s will use Bramble. Next, install it as it was: {}", record.installer_line());
+fn print_installer_line(record: Option<&K3sRecord>) {
+    print_lines("", prerequisites::missing(record));
+    match record {
+        Some(record) => println_escaped!("k3s will use Bramble. Next, install it as it was: {}", installer::line(record)),
+        None => println_escaped!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
+    }
 }
 
 /// Before an installation, a playbook may still want to create k3s's directory itself.
