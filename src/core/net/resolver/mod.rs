@@ -34,6 +34,8 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use system::find_in_hosts;
+
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::path::Path;

@@ -50,7 +50,7 @@ fn read_hosts_file() -> String {
 }
 
 /// All addresses of a name, or the first name of an address, in the text of a hosts(5) file.
-fn find_in_hosts(text: &str, host: &Host) -> Vec<Host> {
+pub fn find_in_hosts(text: &str, host: &Host) -> Vec<Host> {
     let entries = text.lines().filter_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
         Some((words.next()?, words))

@@ -93,7 +93,7 @@ impl Names {
         };
         let has_no_records = self.addresses.is_empty() && relevant().all(|(_, answer)| answer.error.is_some());
         if let Some(why) = failed(false).or_else(|| failed(true).filter(|_| has_no_records)) {
-            return format!("cannot verify the peer's address {from}: {why}. Repair DNS, or add the peer to /etc/hosts");
+            return format!("cannot verify the peer's address {from}: {why}. Repair DNS, or name the peer by its IP address");
         }
         let addresses: Vec<String> = self.addresses.iter().map(IpAddr::to_string).collect();
         let hosts: Vec<String> = self.hosts.iter().map(|host| format!("{host:?}")).collect();

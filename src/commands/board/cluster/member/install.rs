@@ -15,7 +15,7 @@ use bramble_core::pb::etcdserverpb::ResponseHeader;
 use super::install_plan::{Action, Decision, Doubt, Folder, InstallFacts};
 use super::restart::StartedWith;
 use super::settings::MemberSettings;
-use super::{configuration, endpoints, founding, peer_urls, rejoin, removal, report};
+use super::{configuration, endpoints, founding, hosts_file, peer_urls, rejoin, removal, report};
 use crate::board::backup::resume_on_new_card;
 use crate::board::cluster::pki::certificates;
 use crate::board::cluster::pki::kubernetes::Endpoints;
@@ -105,6 +105,7 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     // The revocations also outlast a damaged or half-installed folder.
     record.revoked.merge(&read_list(&Path::new(INSTALLED).join(REVOKED)).unwrap_or_default());
     warn(&warnings);
+    warn(hosts_file::warning(&record.roster, &board).as_slice());
     service.boards = Some((record.roster.clone(), board.clone()));
     let settings = MemberSettings::new(&record.roster, &board).adapt_to(&service.found)?;
     let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;
@@ -194,7 +195,7 @@ pub fn check_is_this_board(board: &Board) -> Result<()> {
         match membership::is_local(&format!("{host}:{PEER_PORT}")) {
             Ok(true) => return Ok(()),
             Ok(false) => {}
-            Err(error) => why = format!("{error}. Add it to DNS or /etc/hosts, or give the boards as NAME=ADDRESS"),
+            Err(error) => why = format!("{error}. Give the boards as NAME=ADDRESS"),
         }
     }
     Err(failure(format!("cannot install the folder of {}: {why}", board.name)))

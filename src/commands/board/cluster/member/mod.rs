@@ -7,6 +7,7 @@
 //! settings.rs      the variables that it gives to the service
 //! endpoints.rs     the members that it names to this board's Kubernetes server
 //! founding.rs      when it may found an empty cluster
+//! hosts_file.rs    warns of names that cloud-init would remove
 //! restart.rs       when it restarts a running member
 //! peer_urls.rs     how it updates the URLs of boards that have moved
 //! removal.rs       how it removes members
@@ -18,6 +19,7 @@
 pub mod configuration;
 mod endpoints;
 mod founding;
+mod hosts_file;
 pub mod install;
 pub mod install_plan;
 mod peer_urls;
