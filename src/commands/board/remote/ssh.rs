@@ -5,13 +5,15 @@
 //! deleted even if this process is killed. No key is on a command line.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _, stdin};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
 use std::{fs, thread};
 
-use bramble_core::escape::{is_plain_word, shell_word, single_quoted};
+use bramble_core::escape::{self, is_plain_word, shell_argument, shell_word, single_quoted};
 use bramble_core::go::quote;
 
 use crate::board::cluster::pki::roster::Board;
@@ -31,6 +33,8 @@ trap 'exit 1' HUP INT PIPE TERM
 pub const SSH_FAILED: i32 = 255;
 /// The options for a board that may be switched off.
 const CONNECT_TIMEOUT: [&str; 2] = ["-o", "ConnectTimeout=10"];
+/// How long the last messages of a failed ssh are awaited. A shared connection can keep their pipe open.
+const STDERR_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most output of a remote script that is read.
 const MAX_OUTPUT_BYTES: u64 = 4 << 20;
 
@@ -43,6 +47,8 @@ pub struct Ssh {
     user: Option<String>,
     /// The name by which to reach each address at which ssh has failed.
     aliases: RefCell<BTreeMap<String, String>>,
+    /// The addresses whose host key ssh has refused.
+    refused: RefCell<BTreeSet<String>>,
 }
 
 /// A folder on a board. Dropping this value deletes it.
@@ -69,9 +75,18 @@ impl Ssh {
     /// network. If that reaches the machine with the address, all later connections use the name, and this returns true.
     pub fn try_name(&self, board: &Board) -> bool {
         let address = &board.addresses[0];
+        // ssh may not know the name yet, and would then accept the changed key.
+        if self.has_refused_key(address) {
+            return false;
+        }
         let script = format!("set -- $(getent ahosts {address}) {address}; ip route get $1 | grep -q ^local");
         let is_same = board.name != *address && self.output_of(&board.name, &script).is_ok();
         is_same && self.aliases.borrow_mut().insert(address.clone(), board.name.clone()).is_none()
+    }
+
+    /// Whether [`Ssh::output_of`] has found a changed host key at `address`.
+    pub fn has_refused_key(&self, address: &str) -> bool {
+        self.refused.borrow().contains(address)
     }
 
     /// The destination of an `ssh` command.
@@ -94,12 +109,21 @@ impl Ssh {
     /// Runs `script` without privileges on `host`, which may be switched off. Returns the start of its output.
     pub fn output_of(&self, host: &str, script: &str) -> Result<String, String> {
         let mut ssh = self.command(host, false, &CONNECT_TIMEOUT);
-        let mut shell = ssh.arg("sh").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(cannot_run)?;
+        let mut shell =
+            ssh.arg("sh").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(cannot_run)?;
+        let changed_key = watch_for_changed_key(shell.stderr.take().expect("it is piped"));
         // The script fits in the pipe. A failure means that ssh has exited, and its status tells why.
         _ = shell.stdin.take().expect("it is piped").write_all(script.as_bytes());
         let mut output = Vec::new();
         _ = shell.stdout.take().expect("it is piped").take(MAX_OUTPUT_BYTES).read_to_end(&mut output);
         let status = shell.wait().map_err(cannot_run)?;
+        if !status.success()
+            && let Ok(name) = changed_key.recv_timeout(STDERR_TIMEOUT)
+        {
+            self.refused.borrow_mut().insert(host.to_owned());
+            let name = shell_argument(&name);
+            return Err(format!("its host key has changed. Only if you have given it a new card, run `ssh-keygen -R {name}`"));
+        }
         if status.success() { Ok(String::from_utf8_lossy(&output).into_owned()) } else { Err(describe(status, host)) }
     }
 
@@ -189,6 +213,22 @@ pub fn folder_files(dir: &Path) -> Result<Vec<(String, String)>, String> {
         }
     }
     Ok(files)
+}
+
+/// Passes ssh's messages on, and sends the name in `known_hosts` whose key has changed.
+fn watch_for_changed_key(messages: ChildStderr) -> Receiver<String> {
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || {
+        for line in BufReader::new(messages).split(b'\n').map_while(Result::ok) {
+            let line = String::from_utf8_lossy(&line);
+            eprintln_lossy!("{}", escape::text(line.trim_end()));
+            // OpenSSH prints "Host key for NAME has changed", in older releases after the key's type.
+            if let Some((name, _)) = line.split_once(" key for ").and_then(|(_, rest)| rest.split_once(" has changed")) {
+                _ = sender.send(name.to_owned());
+            }
+        }
+    });
+    receiver
 }
 
 fn cannot_run(error: std::io::Error) -> String {

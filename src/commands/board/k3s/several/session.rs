@@ -37,9 +37,15 @@ impl Session {
         let mut child = spawned.map_err(|error| failure(format!("cannot run ssh: {error}")))?;
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
         let mut session = Session { name: board.name.clone(), child, output };
-        let Err(why) = session.log_in() else { return Ok(session) };
-        if session.child.wait().is_ok_and(|status| status.code() == Some(SSH_FAILED)) && ssh.try_name(board) {
-            return Session::open(ssh, board);
+        let Err(mut why) = session.log_in() else { return Ok(session) };
+        if session.child.wait().is_ok_and(|status| status.code() == Some(SSH_FAILED)) {
+            if let Err(cause) = ssh.output_of(&board.addresses[0], "")
+                && ssh.has_refused_key(&board.addresses[0])
+            {
+                why = cause;
+            } else if ssh.try_name(board) {
+                return Session::open(ssh, board);
+            }
         }
         Err(failure(format!("cannot use {}: {why}", board.name)))
     }
