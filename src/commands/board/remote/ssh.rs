@@ -89,6 +89,11 @@ impl Ssh {
         self.refused.borrow().contains(address)
     }
 
+    /// The value of `--ssh-user`.
+    pub fn user(&self) -> Option<&str> {
+        self.user.as_deref()
+    }
+
     /// The destination of an `ssh` command.
     pub fn login(&self, host: &str) -> String {
         self.user.as_ref().map_or_else(|| host.to_owned(), |user| format!("{user}@{host}"))

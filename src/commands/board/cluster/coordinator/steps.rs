@@ -67,6 +67,12 @@ impl Steps<'_> {
             return Err(failure(format!("some members may still accept revoked keys: {}", self.rollout.gaps.join("; "))));
         }
         println_lossy!("\nThe folders are installed.");
+        for name in &self.rollout.to_replace {
+            println_escaped!(
+                "{name} has a new card. Next, with --identity FILE if backups are encrypted: bramble cluster replace {name} --ssh{}",
+                self.shared_flags()
+            );
+        }
         Ok(())
     }
 
@@ -110,6 +116,12 @@ impl Steps<'_> {
         self.print(remaining);
         Err(failure(failures.join("; "))
             .remedy(format!("Correct the cause, and {}, or run the remaining steps", self.rollout.retry)))
+    }
+
+    /// The flags that a following command needs too, each after a space.
+    fn shared_flags(&self) -> String {
+        let user = self.options.ssh.user().map(|user| format!(" --ssh-user {user}")).unwrap_or_default();
+        format!("{user} --out {}", shell_word(&self.options.dir))
     }
 
     /// The flags of `cluster install`, each after a space. They need no quoting.

@@ -53,6 +53,8 @@ pub struct Rollout {
     pub installs: Vec<Install>,
     /// The removed boards, whose service is disabled last.
     pub disabled: Vec<Board>,
+    /// The boards that get no folder, because their new cards need `replace`.
+    pub to_replace: Vec<String>,
     /// Sentences for the operator.
     pub notes: Vec<String>,
     /// The question that the operator must answer with yes first.
@@ -110,7 +112,8 @@ pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result
     let had_quorum = planner.has_quorum();
     match command {
         Command::Init(boards) => planner.init(boards)?,
-        Command::NewCa(_) | Command::Sync(_) => planner.sync()?,
+        Command::NewCa(_) => planner.new_ca()?,
+        Command::Sync(_) => planner.sync()?,
         Command::Renew => planner.renew()?,
         Command::Add(boards) => planner.add(boards)?,
         Command::Replace { dead, successor, revokes } => planner.replace(dead, successor.as_ref(), *revokes)?,

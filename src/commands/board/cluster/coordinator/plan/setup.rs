@@ -60,6 +60,17 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Installs the new CA on the boards that still have their stores. The lost directory may have been on another's dead card.
+    pub(super) fn new_ca(&mut self) -> Result<()> {
+        let has_new_card = |board: &&Board| {
+            matches!(self.machine(board), Some(Machine::Standalone { keys: Some(_) })) && self.card(&board.name).is_none()
+        };
+        let names = self.roster().boards.iter().filter(has_new_card).map(|board| board.name.clone());
+        self.rollout.to_replace = names.filter(|name| self.is_member(name)).collect();
+        self.rollout.retry = "run this command again (for a dead card, `bramble cluster replace NAME --ssh` instead)";
+        self.sync()
+    }
+
     /// Installs the present folders.
     pub(super) fn sync(&mut self) -> Result<()> {
         if self.rollout.directory.ca.is_none() {
@@ -86,7 +97,7 @@ impl Planner<'_> {
         self.check_some_are_reachable(&[])?;
         // An interrupted revocation may have left its member.
         let revoked: Vec<String> = self.rollout.directory.vacant.iter().filter(|name| self.is_member(name)).cloned().collect();
-        self.install_others(&revoked, &revoked, on_failure);
+        self.install_others(&[revoked.clone(), self.rollout.to_replace.clone()].concat(), &revoked, on_failure);
         if !self.cards.is_empty() && (self.rollout.question.is_some() || !self.has_quorum()) {
             self.wait_only_for_the_last();
         }
