@@ -116,18 +116,18 @@ impl Candidate {
             }
             Found::Store => Candidate::present_store(histories.present, service)?,
             Found::Nothing => {
-                print_lines("", histories.alternatives(None, request));
+                print_lines("", histories.alternatives(None, None, request));
                 return Err(no_backup(destination, histories.present, request));
             }
         };
         let Some(mut candidate) = candidate else {
-            print_lines("", histories.alternatives(None, request));
+            print_lines("", histories.alternatives(None, None, request));
             suggest_going_back(histories, request);
             return Ok(None);
         };
         let chosen = candidate.file.as_ref();
         candidate.listed = related_chains(histories.timeline, chosen, &service.config).into_iter().map(dated).collect();
-        candidate.lines.extend(histories.alternatives(chosen, request));
+        candidate.lines.extend(histories.alternatives(chosen, candidate.backup.as_ref(), request));
         Ok(Some(candidate))
     }
 

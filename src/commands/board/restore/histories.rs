@@ -55,8 +55,9 @@ impl Histories<'_> {
         }
     }
 
-    /// The lines of the report about the newest histories other than that of `chosen`.
-    pub fn alternatives(self, chosen: Option<&BackupFile>, request: &RestoreArgs) -> Vec<String> {
+    /// The lines of the report about the newest histories other than that of `chosen`. Those that end before its `state`, by
+    /// both revision and time, are left out.
+    pub fn alternatives(self, chosen: Option<&BackupFile>, state: Option<&Checked>, request: &RestoreArgs) -> Vec<String> {
         let mut seen = BTreeSet::from_iter(chosen.map(|file| (&file.member, file.history())));
         let mut lines = Vec::new();
         for file in related_chains(self.timeline, chosen, self.config).into_iter().rev().map(|chain| &chain.full) {
@@ -65,6 +66,10 @@ impl Histories<'_> {
                 && let Answer::Chosen(choice) = self.timeline.choose(&request.to_selection(), &Asker::default())
             {
                 let end = choice.end();
+                let is_older = |state: &Checked| end.revision < state.contents.revision && end.time <= state.time;
+                if state.is_some_and(|state| is_older(state) || end.revision == state.contents.revision) {
+                    continue;
+                }
                 let location = self.timeline.destination.locate(&end.name);
                 lines.push(format!("Not chosen: {location}, revision {}, {}{}", end.revision, age(end.time), choice.origin()));
                 lines.push(format!("  To restore it: {}", request.command()));
