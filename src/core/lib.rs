@@ -48,6 +48,7 @@
 //! | [`memory`] | The table of memory budgets, and their accounting | |
 //! | [`metrics`] | Counters, histograms and Prometheus's text format | |
 //! | [`go`] | Go's syntax for strings, numbers, durations and sizes | |
+//! | [`plural`] | Counts in messages | |
 //! | [`time_text`] | Formats dates and elapsed times | |
 //! | [`json`] | JSON with Go's escaping | |
 //! | [`finding`] | A problem or an advice in a status | [`escape`] |
@@ -88,6 +89,7 @@ pub mod net;
 pub mod outgoing;
 pub mod pb;
 pub mod pending_file;
+pub mod plural;
 pub mod raft;
 mod relay;
 pub mod rpc;

@@ -117,7 +117,7 @@ fn status_as_text_and_json() {
     let server = Server::builder().security(Security::Mutual).ports(ports).flag(&metrics).start();
     server.client().call(&put("a", "1"));
     let text = run(&server, &["status"]);
-    assert!(text.contains("\nhealth    healthy\n") && text.contains("store     1 keys at revision 2\n"), "{text}");
+    assert!(text.contains("\nhealth    healthy\n") && text.contains("store     1 key at revision 2\n"), "{text}");
     assert!(text.ends_with("per minute  other keys\n"), "writes after the last checkpoint are missing: {text}");
     let json: serde_json::Value = serde_json::from_str(&run(&server, &["status", "-w", "json"])).unwrap();
     assert_eq!((&json["keys"], &json["members"][0]["isLeader"]), (&1.into(), &true.into()));

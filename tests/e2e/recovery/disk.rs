@@ -42,7 +42,7 @@ fn system_disk_overwrites_no_store() {
     ] {
         board.run(&format!("bramble disk {arguments}")).failure(1, cause);
     }
-    board.prints("bramble disk /mnt/usb --keep disk --dry-run", &["1 keys at revision 2", "2 keys at revision 3"]);
+    board.prints("bramble disk /mnt/usb --keep disk --dry-run", &["1 key at revision 2", "2 keys at revision 3"]);
     assert_eq!(board.footprint(), before);
     board.run("bramble disk /mnt/small --yes").failure(1, "keeps its present store");
 

@@ -58,7 +58,7 @@ fn system_restore_at_a_moment_undoes_a_deletion() {
     board.run("bramble restore --at noon --yes").failure(128, "expected a revision");
     board.run("bramble restore /var/lib/bramble --at 3 --yes").failure(128, "needs scheduled backups");
     board.prints("bramble restore --at 99 --dry-run", &["lack revision 99"]);
-    board.prints("bramble restore /mnt/usb/bramble/*.db.gz --dry-run", &["1 keys at revision 2", "add --at 5"]);
+    board.prints("bramble restore /mnt/usb/bramble/*.db.gz --dry-run", &["1 key at revision 2", "add --at 5"]);
     board.prints("bramble restore /mnt/usb/bramble/*.db.gz --at 4 --dry-run", &["3 keys at revision 4"]);
     assert_eq!(board.footprint(), before);
     for (at, keys) in [("3", "a b"), (time.trim(), "a b c")] {

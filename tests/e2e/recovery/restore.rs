@@ -14,7 +14,7 @@ fn system_restore_changes_nothing_without_a_good_backup_and_consent() {
     board.prints("bramble restore --yes", &["Nothing to restore", "Not chosen: /var/lib/bramble-backups/board-"]);
     board.prints(
         "bramble restore good.db --dry-run",
-        &["intact, 2 keys at revision 3", "1 keys at revision 2, taken", "Lost: all"],
+        &["intact, 2 keys at revision 3", "1 key at revision 2, taken", "Lost: all"],
     );
     board.run("bramble restore good.db").failure(1, "add --yes");
     board.run("bramble restore cut.db --yes").failure(1, "cannot restore /root/cut.db");
@@ -40,7 +40,7 @@ fn system_restore_never_repeats_a_revision_and_can_be_undone() {
     for before in ["", "", "systemctl stop bramble; rm -r /var/lib/bramble;"] {
         board.ok("bramble put c 1");
         let seen = board.revision();
-        board.prints(&format!("{before} bramble restore a.db --yes"), &["Restored 1 keys", "restart kube-apiserver"]);
+        board.prints(&format!("{before} bramble restore a.db --yes"), &["Restored 1 key", "restart kube-apiserver"]);
         assert_eq!(board.keys(), "a");
         assert!(board.revision() > seen + 1_000_000, "{seen}");
         board.run(&format!("bramble get a --rev={seen}")).failure(1, "compacted");

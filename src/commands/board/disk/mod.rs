@@ -17,6 +17,7 @@ use bramble_core::escape::shell_word;
 use bramble_core::ext::ConfigExt as _;
 use bramble_core::host::volatility;
 use bramble_core::pending_file::parent;
+use bramble_core::plural::counted;
 use bramble_core::server::offline::check_stopped;
 
 use super::backup::{installed_destination, resume_on_new_card, warn_of_shared_device};
@@ -185,7 +186,7 @@ fn describe(store: &Store) -> String {
         Store::Missing => "none".into(),
         Store::Unreadable(cause) | Store::Corrupt { cause, .. } => format!("damaged: {cause}"),
         Store::Intact(store) if store.usage.is_none() => "unused".into(),
-        Store::Intact(store) => format!("{} keys at revision {}", store.keys, store.revision),
+        Store::Intact(store) => format!("{} at revision {}", counted(store.keys, "key"), store.revision),
     }
 }
 

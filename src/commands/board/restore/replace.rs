@@ -14,6 +14,7 @@ use std::path::Path;
 use bramble_core::backup::{Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, Target, save};
 use bramble_core::escape::shell_argument;
 use bramble_core::ext::{ConfigExt as _, FaultExt as _};
+use bramble_core::plural::counted;
 use bramble_core::server::{DatedRevision, record_restore};
 
 use super::arguments::RestoreArgs;
@@ -74,7 +75,7 @@ pub fn replace(
     })?;
     record_restore(&service.config.data_dir, revision);
     print_lines("Warning: ", &restored.warnings);
-    println_lossy!("Restored {} keys at revision {}.", restored.keys, restored.revision);
+    println_lossy!("Restored {} at revision {}.", counted(restored.keys, "key"), restored.revision);
     Ok(())
 }
 

@@ -3,11 +3,12 @@
 use std::time::SystemTime;
 
 use bramble_core::backup::{Contents, format_time};
+use bramble_core::plural::counted;
 use bramble_core::time_text::span_with_min_count;
 
 /// The key count and the revision.
 pub fn describe(Contents { revision, keys }: Contents) -> String {
-    format!("{keys} keys at revision {revision}")
+    format!("{} at revision {revision}", counted(keys, "key"))
 }
 
 /// The date and the age of a backup.

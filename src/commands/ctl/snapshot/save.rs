@@ -10,6 +10,7 @@ use bramble_core::config::value::Form;
 use bramble_core::escape;
 use bramble_core::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use bramble_core::pending_file::parent;
+use bramble_core::plural::counted;
 
 use super::WAL_DIR;
 use crate::client::{Failure, Method, block_on, timeout_after};
@@ -100,7 +101,7 @@ fn save_stopped(line: &CommandLine, path: &Path, encoding: &Encoding) -> Result<
     }
     let file = SnapshotWriter::new(target, path, encoding)?;
     with_progress(|progress| backup::save(verified.view, file, progress))?;
-    eprintln_lossy!("Saved {} keys at revision {}", verified.stats.keys, verified.stats.current);
+    eprintln_lossy!("Saved {} at revision {}", counted(verified.stats.keys, "key"), verified.stats.current);
     // A power cut can raise the revision of a store that was never written to, so the revision alone does not tell.
     if verified.stats.keys == 0 {
         let finding = if verified.stats.current <= 1 { "has never had a key" } else { "has no keys" };

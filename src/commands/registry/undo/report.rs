@@ -43,7 +43,7 @@ fn local_time(time: SystemTime) -> String {
 }
 
 pub fn objects(count: usize) -> String {
-    format!("{count} object{}", if count == 1 { "" } else { "s" })
+    bramble_core::plural::counted(count, "object")
 }
 
 /// The lines about what returns, and about the `survivors` that have changed.

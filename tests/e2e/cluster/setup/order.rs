@@ -49,7 +49,7 @@ fn system_slow_old_directory_and_refusals_undo_nothing() {
 fn system_slow_data_founds_the_cluster_and_outlives_the_ca() {
     let Some(boards) = Boards::boot(3) else { return };
     boards.sh("ssh pi2 bramble put a b; ssh pi3 bramble put c d").success();
-    boards.sh(INIT).failure(1, "pi2 has 1 keys, pi3 has 1 keys");
+    boards.sh(INIT).failure(1, "pi2 has 1 key, pi3 has 1 key");
     boards.on(3, "bramble del c; install -D /dev/null /var/lib/rancher/k3s/server/db/state.db").success();
     assert!(boards.sh("bramble cluster init pi1 pi2 --ssh").success().contains("pi2 founds the cluster"));
     boards.sh("bramble cluster add pi3 --ssh").success();

@@ -2,6 +2,7 @@
 //! works with every release.
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
+use bramble_core::plural::counted;
 use serde::Deserialize;
 
 use super::facts::{Card, Directory, Machine, MemberView, Survey};
@@ -89,7 +90,7 @@ pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Tra
 pub fn describe(machine: &Machine) -> String {
     match machine {
         Machine::Unreachable(why) => why.clone(),
-        Machine::Standalone { keys: Some(keys) } => format!("in no cluster, with {keys} keys"),
+        Machine::Standalone { keys: Some(keys) } => format!("in no cluster, with {}", counted(keys, "key")),
         Machine::Standalone { keys: None } => "in no cluster; its server does not tell whether it has data".into(),
         Machine::Installed(card) => format!("{}, {}", card.name, if card.is_running { "running" } else { "not running" }),
     }

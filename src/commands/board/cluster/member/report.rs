@@ -2,6 +2,7 @@
 
 use bramble_core::config::Tls;
 use bramble_core::pb::etcdserverpb::Member;
+use bramble_core::plural::counted;
 
 use super::install_plan::{Action, Decision, Doubt};
 use crate::board::cluster::pki::roster::{Board, Roster};
@@ -46,7 +47,7 @@ pub fn plan((action, question): &Decision, name: &str, remove: &[String]) -> Pla
              restore`. {instead}"
         )),
         Some(Doubt::FoundWithData(keys)) => {
-            plan.say(format!("No board in this folder runs a cluster, so this one would found it with its {keys} keys. {instead}"))
+            plan.say(format!("No board in this folder runs a cluster, so this one would found it with its {}. {instead}", counted(keys, "key")))
         }
         Some(Doubt::GiveUp(problem)) => plan.say(format!(
             "This board's store {problem}. To make that the cluster's data instead, run `sudo systemctl stop bramble` on the other \

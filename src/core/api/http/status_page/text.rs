@@ -6,6 +6,7 @@ use super::{MemberStatus, milliseconds, span};
 use crate::api::http::findings::{self, Verdict};
 use crate::escape;
 use crate::go::format_bytes;
+use crate::plural::counted;
 
 /// Most key prefixes shown.
 const PREFIXES: usize = 10;
@@ -37,7 +38,7 @@ pub fn write(status: &MemberStatus) -> String {
     if let Some(k3s) = &figures.k3s {
         line("k3s", k3s.summary.clone());
     }
-    line("store", format!("{} keys at revision {}", figures.store.keys, figures.store.current));
+    line("store", format!("{} at revision {}", counted(figures.store.keys, "key"), figures.store.current));
     let quota =
         if figures.quota_bytes == 0 { "no quota".to_owned() } else { format!("quota {}", format_bytes(figures.quota_bytes)) };
     let all = format_bytes(figures.db_bytes);
@@ -60,9 +61,11 @@ pub fn write(status: &MemberStatus) -> String {
     let syncs = status.sync_percentile(50).zip(status.sync_percentile(99));
     let syncs = syncs.map(|(p50, p99)| format!("p50 <= {}, p99 <= {}", milliseconds(p50), milliseconds(p99)));
     line("WAL sync", syncs.unwrap_or_else(|| "none yet".into()));
+    let rate = |count: u64| format!("{:.1}", status.per_minute(count));
+    let width = status.written().writes.iter().take(PREFIXES).map(|(_, count)| rate(*count).len()).max().unwrap_or_default();
     for (at, (prefix, count)) in status.written().writes.iter().take(PREFIXES).enumerate() {
         let prefix = if prefix.is_empty() { "other keys" } else { prefix };
-        line(if at == 0 { "writes" } else { "" }, format!("{:>8.1} per minute  {prefix}", status.per_minute(*count)));
+        line(if at == 0 { "writes" } else { "" }, format!("{:>width$} per minute  {prefix}", rate(*count)));
     }
     text
 }
@@ -92,9 +95,9 @@ flash     50 MB written in 2 h by Bramble itself; 219 GB per year at this rate
 device    110 MB written to mmcblk0p2 in 2 h by all programs and the file system; 482 GB per year at this rate
 advice    mount mmcblk0p2 with the lazytime option: ext4's journal writes up to 0.2 GB a day for the WAL's timestamps. With the package, run: sudo systemctl enable --now bramble-lazytime
 WAL sync  p50 <= 2 ms, p99 <= 4 ms
-writes        60.0 per minute  /registry/leases/
-               0.1 per minute  /registry/pods/
-               0.0 per minute  other keys
+writes    60.0 per minute  /registry/leases/
+           0.1 per minute  /registry/pods/
+           0.0 per minute  other keys
 ";
         assert_eq!(write(&sample()), expected);
         assert!(write(&MemberStatus::default()).contains("health    failing\ncritical  Writes fail because there is no leader"));

@@ -1,5 +1,7 @@
 //! The commands that install every board's folder: `init`, `new-ca`, `sync` and `renew`.
 
+use bramble_core::plural::counted;
+
 use super::{OnFailure, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
 use crate::board::cluster::pki::client_folder::folder_name;
@@ -117,8 +119,10 @@ impl Planner<'_> {
         let holders: Vec<(usize, u64)> =
             counts.iter().enumerate().filter_map(|(at, keys)| Some((at, keys.filter(|keys| *keys > 0)?))).collect();
         if holders.len() > 1 {
-            let list: Vec<String> =
-                holders.iter().map(|(at, keys)| format!("{} has {keys} keys", self.rollout.installs[*at].board.name)).collect();
+            let list: Vec<String> = holders
+                .iter()
+                .map(|(at, keys)| format!("{} has {}", self.rollout.installs[*at].board.name, counted(keys, "key")))
+                .collect();
             let remedy = "Run this without --ssh, and install first on the board whose data is to stay. The others ask \
                           before they give up theirs";
             return Err(failure(format!("several boards have data: {}", list.join(", "))).remedy(remedy));
