@@ -14,7 +14,8 @@ use prost::Message;
 
 attacks! {
     unfinished_calls
-    idle_streams
+    idle_watch_streams
+    idle_keep_alive_streams
     rapid_reset
     made_you_reset
     unread_responses
@@ -49,10 +50,12 @@ fn unfinished_calls(server: &Server, size: Size) {
     });
 }
 
-fn idle_streams(server: &Server, size: Size) {
-    for path in [WATCH, KEEP_ALIVE] {
-        withstands(server, path, CALL_BYTES, |victim| open(victim, path, size.of(40_000, 1_000_000)));
-    }
+fn idle_watch_streams(server: &Server, size: Size) {
+    withstands(server, WATCH, CALL_BYTES, |victim| open(victim, WATCH, size.of(40_000, 1_000_000)));
+}
+
+fn idle_keep_alive_streams(server: &Server, size: Size) {
+    withstands(server, KEEP_ALIVE, CALL_BYTES, |victim| open(victim, KEEP_ALIVE, size.of(40_000, 1_000_000)));
 }
 
 /// Rapid Reset (CVE-2023-44487).

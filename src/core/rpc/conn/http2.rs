@@ -46,6 +46,8 @@ const MAX_HEADER_LIST_BYTES: u32 = 1024 * 1024;
 const MAX_UNSENT_CONTROL_BYTES: usize = 32 * 1024;
 /// Measured memory of an open call (stream, call state and task), in bytes.
 const CALL_OVERHEAD: usize = 5 * 1024;
+/// Further memory of a streaming call, whose handler keeps its state while it is idle, in bytes.
+const STREAM_OVERHEAD: usize = 3 * 1024;
 /// Further memory of a request other than gRPC (header map, endpoint and JSON state), in bytes.
 const HTTP_OVERHEAD: usize = 8 * 1024;
 /// Memory of one header field beyond its share of the header list size, in bytes.
@@ -385,7 +387,7 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
         head: &Arc<RequestHeaders>,
         body: RequestBody,
         sender: Sender,
-        reservation: Reservation,
+        mut reservation: Reservation,
     ) {
         let opened = match open(&self.conn, &shared, head) {
             Ok(opened) => opened,
@@ -395,6 +397,10 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
             }
         };
         let Opened { route, call, encoding } = opened;
+        if !matches!(route, Route::Unary(_)) && !reservation.grow(STREAM_OVERHEAD) {
+            self.finished.push(reservation);
+            return sender.reject(200, &reject(Rejection::OpenCalls));
+        }
         if matches!(route, Route::BidiStream(_) | Route::LightStream(_)) {
             // Clients open watch and keep-alive streams before they have anything to send.
             body.allow_idle();
