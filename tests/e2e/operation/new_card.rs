@@ -44,7 +44,7 @@ fn system_restore_brings_back_the_latest_description() {
     assert_is_customised(&site, 1);
 
     wipe_card(&site, 1);
-    let phrases = ["v1.35.0", "needs them: ETCD_LOG_OUTPUTS", "set-hostname", "bramble-restore/files/etc/oidc.crt"];
+    let phrases = ["v1.35.0", "needs them: ETCD_LOG_OUTPUTS", "node-name: ", "bramble-restore/files/etc/oidc.crt"];
     site.prints("rm /etc/oidc.crt; unshare -u sh -c 'hostname renamed; bramble restore /mnt/usb --yes'", &phrases);
     assert_is_customised(&site, 1);
     site.ok(&format!("grep node-ip {CONFIG}; test ! -e /etc/oidc.crt; ./k3s install --cluster-init=true"));
@@ -93,4 +93,37 @@ fn system_added_board_gets_neither_the_address_nor_the_disk_of_another() {
 
     site.run_on(2, "mount -t tmpfs none /mnt; mkdir /mnt/usb; mount -t tmpfs none /mnt/usb").success();
     site.prints("bramble cluster sync --ssh", &["now go to /mnt/usb/bramble"]);
+}
+
+#[test]
+fn system_own_settings_return_unchanged_and_private() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(&format!(
+        "echo bind-address: 100.64.0.7 >{CONFIG}; cp {CONFIG} original; chmod 700 /etc/rancher/k3s; mkdir {SERVER}/manifests
+        touch {SERVER}/manifests/local-storage.yaml.skip {SERVER}/manifests/own.yaml {SERVER}/manifests/coredns.yaml
+        ./k3s install --agent-token=hush; bramble backup /mnt/usb"
+    ));
+    wipe_card(&site, 1);
+    let restored = site.ok("bramble restore /mnt/usb --yes");
+    assert!(restored.contains("own.yaml") && !restored.contains("coredns"), "{restored}");
+    for output in [restored, site.run("bramble k3s status").text(), site.ok("bramble k3s switch --yes")] {
+        assert!(output.contains("The address 100.64.0.7") && !output.contains("hush"), "{output}");
+        let word = output.split_once("--agent-token=").unwrap().1.lines().next().unwrap();
+        assert_eq!(site.ok(&format!("echo {word}")), "hush\n");
+    }
+    let found = site.ok(&format!("cmp original {CONFIG}; stat -c %a /etc/rancher/k3s {CONFIG}; ls {SERVER}/manifests"));
+    assert_eq!(found, "700\n600\nlocal-storage.yaml.skip\n");
+}
+
+#[test]
+fn system_missing_data_dir_is_named_and_not_created() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(&format!("cp -r {SERVER} /mnt/ssd; echo data-dir: /mnt/ssd >{CONFIG}; bramble backup /mnt/usb"));
+    wipe_card(&site, 1);
+    let output = site.ok("umount /mnt/ssd; bramble restore /mnt/usb --yes");
+    assert!(output.contains("The disk at /mnt/ssd"), "{output}");
+    site.ok("bramble k3s switch --yes");
+    assert_eq!(site.ok("ls /mnt/ssd"), "");
+    site.ok(output.split_once("is lost, run: ").unwrap().1.lines().next().unwrap());
+    site.prints("bramble k3s switch --yes", &["already set to use Bramble"]);
 }

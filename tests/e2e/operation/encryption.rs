@@ -1,0 +1,87 @@
+//! Only an explicit request ends the encryption of a store's backups.
+
+use super::new_card::{assert_is_customised, customise};
+use super::site::{BOARDS, Site};
+use super::start::{Start, wipe_card};
+
+const IDENTITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/fixtures/age-identity.txt");
+
+/// Gives `pi1` and the owner's machine `key.txt`, and returns the flag with its public key.
+fn hand_out_key(site: &Site) -> String {
+    let script = format!("cp '{IDENTITY}' key.txt; enter pi1 'cat >key.txt' <key.txt; grep -om1 'age1.*' key.txt");
+    format!("--recipient {}", site.boards.sh(&script).success().trim())
+}
+
+#[track_caller]
+fn assert_has_only_encrypted_backups(site: &Site, number: u8) {
+    let script = "bramble put changed 1 >/dev/null; bramble backup | grep -c /mnt/usb.*age; find /mnt/usb -name '*.gz'";
+    assert_eq!(site.run_on(number, script).success(), "1\n");
+}
+
+#[test]
+fn system_restore_keeps_the_encryption_whoever_has_chosen_the_destination() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(&format!("bramble backup /mnt/usb {}", hand_out_key(&site)));
+    let restore = "bramble restore /mnt/usb --identity key.txt --yes";
+    for script in [format!("bramble backup /mnt/usb; {restore}"), format!("{restore} --no-resume; bramble backup /mnt/usb")] {
+        wipe_card(&site, 1);
+        site.prints(&script, &["Backups stay encrypted"]);
+        site.ok("./k3s install");
+        assert_has_only_encrypted_backups(&site, 1);
+    }
+    site.prints("bramble backup --no-encryption; bramble status", &["; not encrypted;"]);
+}
+
+#[test]
+fn system_restore_of_an_older_plain_backup_resumes_no_plain_ones() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let plain = site.ok("bramble backup /mnt/usb >/dev/null; ls /mnt/usb/bramble/*.gz | tail -n 1");
+    site.prints(&format!("bramble backup {}", hand_out_key(&site)), &[plain.rsplit('/').next().unwrap()]);
+    for (flags, phrase) in [("", "Backups stay on this card"), ("--identity key.txt", "Backups stay encrypted")] {
+        wipe_card(&site, 1);
+        site.prints(&format!("bramble restore --yes {flags} {plain}"), &[phrase]);
+        site.ok("./k3s install");
+    }
+}
+
+#[test]
+fn system_growth_encrypts_a_board_that_has_its_own_destination() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(&format!("bramble backup {}", hand_out_key(&site)));
+    site.run_on(2, "bramble backup /mnt/usb").success();
+    site.ok(&format!("bramble cluster init {BOARDS} --ssh --yes"));
+    assert_has_only_encrypted_backups(&site, 2);
+}
+
+#[test]
+fn system_member_with_plain_backups_is_named_until_it_encrypts() {
+    let Some(site) = Start::Cluster.boot() else { return };
+    let flag = hand_out_key(&site);
+    site.on_all("bramble backup /mnt/usb --yes");
+    site.prints(&format!("bramble backup {flag} --yes"), &[&format!("on pi2, one at a time: sudo bramble backup {flag}")]);
+    site.eventually(&format!("bramble status --check | grep 'backup {flag}'"));
+    site.run_on(2, "bramble backup /mnt/ssd --yes | grep db.gz.age").success();
+    site.eventually("bramble status >status; ! grep unencrypted status");
+}
+
+#[test]
+fn system_new_card_waits_for_the_identity_instead_of_taking_older_settings() {
+    let Some(site) = Start::Cluster.boot() else { return };
+    site.on_all("bramble backup /mnt/usb --yes");
+    for number in [1, 2] {
+        customise(&site, number);
+    }
+    site.on_all(&format!("bramble backup {} --yes", hand_out_key(&site)));
+    for number in [1, 2] {
+        wipe_card(&site, number);
+    }
+    let init = format!("bramble cluster init {BOARDS} --ssh");
+    let with_key = format!("{init} --identity key.txt");
+    site.prints("bramble restore /mnt/usb --identity key.txt --yes", &[&with_key]);
+    site.run(&format!("rm -r bramble-cluster; {init}")).failure(1, "--identity");
+    site.run_on(2, "test ! -e /etc/rancher/k3s/config.yaml").success();
+    site.prints(&with_key, &["token is in place on pi2"]);
+    site.ok("bramble cluster sync --ssh");
+    assert_is_customised(&site, 2);
+    site.run_on(2, "grep 10.79.0.2 /etc/rancher/k3s/config.yaml; ! grep -rs AGE-SECRET /etc /var/lib /root").success();
+}
