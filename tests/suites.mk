@@ -69,8 +69,8 @@ test-lab: $(if $(AT),,static-dev) ## Upgrade a board under real systemd, give it
 
 SWITCH_SUITE = tests/lab/switch.sh $(TARGET_DIR)/switch/dist/*.deb $(SCENARIOS)
 # These scenarios need neither kine nor an older etcd, which take minutes to build.
-test-switch: SCENARIOS = from-etcd servers-etcd37
-test-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube) ## Switch one k3s server from etcd to Bramble, and three there and back; needs root
+test-switch: SCENARIOS = from-etcd servers-etcd37 encrypted-loss
+test-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube) ## Switch one k3s server to Bramble, three there and back, and lose a card; needs root
 	$(SWITCH_SUITE)
 
 test-manual: SCENARIOS = manual

@@ -6,6 +6,8 @@ K3S_TOKEN=/var/lib/rancher/k3s/server/token
 members=()
 # The package that the owner installs: `released` or `current`.
 package=released
+# The check that follows each of the owner's commands.
+after_step=:
 
 # as_root MACHINE COMMAND...: for the suite's own checks, which stay out of the transcript.
 as_root() {
@@ -29,6 +31,15 @@ fail_with_output() {
 # on MACHINE COMMAND_LINE
 on() {
     attempt "$@" || fail_with_output "on $1, this should succeed: $2"
+    $after_step
+    reboot_if_asked "$1"
+}
+
+# A container cannot reboot by itself, so its `reboot` only leaves a file.
+reboot_if_asked() {
+    [ -e "$box/$1/reboot-requested" ] || return 0
+    rm "$box/$1/reboot-requested"
+    reboot_board "$1"
 }
 
 # answering ANSWER MACHINE COMMAND_LINE: runs it on a terminal.
@@ -42,7 +53,8 @@ follow() {
     on "$1" "$(grep -Eom1 -e "$2.*" "$box/output" | tr -d '\r')"
 }
 
-# flash MACHINE [HOST_NAME]: boots a new card at the machine's address. All cards have the same user, with the same ssh key.
+# flash MACHINE [HOST_NAME [KERNEL_PARAMETERS]]: boots a new card at the machine's address. All cards have the same user, with the
+# same ssh key. As on Raspberry Pi OS, the memory cgroup is off, and each boot resets the host's name and /etc/hosts.
 flash() {
     local root=$box/$1
     local key=$box/state/id_ed25519
@@ -55,8 +67,22 @@ flash() {
     printf 'StrictHostKeyChecking accept-new\nLogLevel ERROR\nKexAlgorithms curve25519-sha256\n' >"$root/etc/skel/.ssh/config"
     echo 'pi ALL=(ALL) NOPASSWD: ALL' >"$root/etc/sudoers.d/pi"
     ln -s /lab/guest/k3s /lab/etcd/etcd{,ctl,utl} "$root/usr/local/bin"
+    printf '#!/bin/sh\ntouch /reboot-requested\n' | install /dev/stdin "$root/usr/local/sbin/reboot"
+    install -D -m 644 -t "$root/boot/firmware" "$root/etc/hostname"
+    echo "rootwait ${3:-}" >"$root/boot/firmware/cmdline.txt"
+    cp "$here/guest/boot.service" "$root/usr/lib/systemd/system"
+    systemctl --quiet --root="$root" enable boot.service
     switch_on "$1"
     as_root "$1" useradd --create-home --shell /bin/bash --groups adm pi
+}
+
+# flash_prepared MACHINE [HOST_NAME]: the owner also turns the memory cgroup on beforehand, and forgets the old card's host key.
+flash_prepared() {
+    flash "$1" "${2:-$1}" 'cgroup_memory=1 cgroup_enable=memory'
+    forget_host_key "$1"
+}
+
+forget_host_key() {
     [ ! -e "$box/laptop/home/pi/.ssh/known_hosts" ] || on laptop "ssh-keygen -R $(address "$1") &>/dev/null"
 }
 
@@ -73,7 +99,7 @@ install_package() {
 set_up() {
     local name
     for name; do
-        flash "$name"
+        flash_prepared "$name"
         install_package "$name"
     done
 }
@@ -109,10 +135,13 @@ run_installer() {
     on "$1" "curl() { echo 'sudo -E k3s install \"\$@\"'; }; $2"
 }
 
-# follow_installer BOARD: runs the installer line of the last output.
+# follow_installer BOARD: runs the installer line of the last output, after any step for the memory cgroup.
 follow_installer() {
+    local line
     said 'curl -sfL https://get.k3s.io'
-    run_installer "$1" "$(grep -om1 'curl -sfL.*' "$box/output" | tr -d '\r')"
+    line=$(grep -om1 'curl -sfL.*' "$box/output" | tr -d '\r')
+    ! grep -q 'memory cgroup' "$box/output" || follow "$1" 'sudo sed'
+    run_installer "$1" "$line"
 }
 
 # join_k3s BOARD...: installs further servers, which get only the token from the owner.

@@ -13,7 +13,7 @@ kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
 all=(manual quick-start checklist sqlite from-etcd etcd fresh bloated refusals rollback-sqlite rollback-etcd
     kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd
     servers-etcd35 servers-etcd36 servers-etcd37 servers-failures servers-power-cuts servers-by-hand servers-dead-board)
-losses=(only-card one-card-of-three all-cards)
+losses=(encrypted-loss only-card one-card-of-three all-cards)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
 # shellcheck source=tests/lab/owner.sh
@@ -24,6 +24,8 @@ losses=(only-card one-card-of-three all-cards)
 . "$here/bucket.sh"
 # shellcheck source=tests/lab/configuration.sh
 . "$here/configuration.sh"
+# shellcheck source=tests/lab/leaks.sh
+. "$here/leaks.sh"
 # shellcheck source=tests/lab/tasks/switch.sh
 . "$here/tasks/switch.sh"
 # shellcheck source=tests/lab/tasks/servers.sh
@@ -52,7 +54,7 @@ for scenario in "${scenarios[@]}"; do
     [[ " ${all[*]} ${losses[*]} " == *" $scenario "* ]] || fail "unknown scenario: $scenario"
     case $scenario in
     manual) kubernetes+=(kube-controller-manager kube-scheduler) ;;
-    from-etcd | servers-etcd37) ;;
+    from-etcd | servers-etcd37 | encrypted-loss) ;;
     *-card*)
         [ -f "${RELEASED_DEB:-}" ] || fail "$scenario needs the last release's package: set RELEASED_DEB"
         [ "$scenario" = only-card ] || command -v "${WEED:-weed}" >/dev/null || fail "$scenario needs SeaweedFS: install it, or set WEED"
@@ -79,6 +81,7 @@ for scenario in "${scenarios[@]}"; do
     echo "=== $scenario"
     # The servers of the last scenario would take a new pi1 for their member.
     switch_off "${!init_pid[@]}"
+    after_step=:
     "scenario_${scenario//-/_}"
     echo "=== passed: $scenario, at $SECONDS s"
 done

@@ -126,8 +126,9 @@ END
 
 # A node needs an address of its own machine, and the password with which its name was first registered.
 register_node() {
-    local secret=$HOSTNAME.node-password.k3s
-    local hash known
+    local name secret hash known
+    name=$(setting node-name)
+    secret=${name:-$HOSTNAME}.node-password.k3s
     [[ $(setting node-ip) =~ ^($node_ip)?$ ]] || { echo "node-ip is not an address of this machine" && exit 1; }
     hash=$(sha256sum </etc/rancher/node/password | cut -c1-64)
     until known=$(kubectl -n kube-system get secret "$secret" -o 'jsonpath={.data.hash}'); do

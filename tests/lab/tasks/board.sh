@@ -74,6 +74,7 @@ task_new_card() {
     create_objects only-in-log 10
     await_backup_log pi1
     flash pi1 raspberrypi
+    forget_host_key pi1
     on pi1 "sudo useradd --system --uid $uid printer"
     install_package pi1
     mount_disk pi1 usb
@@ -83,7 +84,7 @@ task_new_card() {
     said 'Starting bramble.service'
     check_token pi1
     [ "$(as_root pi1 cat /etc/rancher/node/password)" = "$password" ] || fail "the node's password should be back"
-    said 'sudo hostnamectl set-hostname pi1'
+    said 'node-name: pi1'
     follow_installer pi1
     check_healthy
     check_backs_up pi1 /mnt/usb/bramble
@@ -151,7 +152,7 @@ task_ssd() {
 
 # The card dies, and the owner repeats the command that moved the store.
 task_old_ssd() {
-    flash pi1 "$(as_root pi1 hostname)"
+    flash_prepared pi1 "$(as_root pi1 hostname)"
     install_package pi1
     mount_disk pi1 ssd
     mount_disk pi1 usb

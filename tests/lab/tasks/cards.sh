@@ -8,6 +8,10 @@ AUDIT_LOG=/var/log/kubernetes-audit.log
 ENCRYPTION_KEY=$SERVER/cred/encryption-config.json
 BUCKET_SECRET=secret-of-the-bucket
 JOIN_TOKEN=token-of-the-playbook
+AGENT_TOKEN=token-of-the-agents
+# The value of a Secret from before `secrets-encryption`, in base64.
+PLANTED_SECRET=cGxhbnRlZC1zZWNyZXQh
+AGE_IDENTITY=$here/../compat/fixtures/age-identity.txt
 # pi2 has these settings in its configuration file.
 declare -A ORIGINAL_FLAGS=([pi1]=--cluster-init [pi2]='' [pi3]='--server=https://10.77.1.11:6443 --node-ip=10.77.1.13')
 
@@ -15,7 +19,8 @@ declare -A ORIGINAL_FLAGS=([pi1]=--cluster-init [pi2]='' [pi3]='--server=https:/
 round=0
 # The argument of `bramble backup` and `bramble restore`.
 destination=
-# Counts the owner's commands since the last loss, after Bramble's installation and the mount. $box/printed has Bramble's output.
+# Counts the owner's commands since the last loss, apart from the package, the mount and the keys.
+# $box/printed has Bramble's output.
 commands=0
 
 k3s_version() {
@@ -28,7 +33,7 @@ quota() {
 
 # original_line BOARD
 original_line() {
-    echo "sudo INSTALL_K3S_VERSION=$(k3s_version) K3S_TOKEN=$JOIN_TOKEN k3s install ${ORIGINAL_FLAGS[$1]}"
+    echo "sudo INSTALL_K3S_VERSION=$(k3s_version) K3S_TOKEN=$JOIN_TOKEN K3S_AGENT_TOKEN=$AGENT_TOKEN k3s install ${ORIGINAL_FLAGS[$1]}"
 }
 
 # Gives the board the disk, or the owner's copy of the bucket's keys.
@@ -40,10 +45,27 @@ attach_destination() {
     fi
 }
 
+copy_age_key() {
+    as_root "$1" install -m 600 -o pi /dev/stdin /home/pi/key.txt <"$AGE_IDENTITY"
+}
+
+vpn_address() {
+    echo "100.64.0.${1#pi}"
+}
+
+# The address lasts until the next boot.
+connect_vpn() {
+    ip -n "$1" address add "$(vpn_address "$1")/32" dev lo
+}
+
 set_up_original_server() {
-    flash "$1"
+    flash_prepared "$1"
+    connect_vpn "$1"
     mkdir -p "$box/$1/etc/rancher/k3s"
+    install -d -m 700 "$box/$1$SERVER"
+    install -D -m 600 /dev/null "$box/$1$SERVER/manifests/local-storage.yaml.skip"
     {
+        echo "bind-address: $(vpn_address "$1")"
         printf 'etcd-expose-metrics: true\netcd-snapshot-schedule-cron: 0 */6 * * *\ndisable: [traefik]\n'
         [ "$1" = pi3 ] || echo "node-ip: $(address "$1")"
         [ "$1" != pi2 ] || echo 'server: https://10.77.1.11:6443'
@@ -55,12 +77,11 @@ set_up_original_server() {
     attach_destination "$1"
 }
 
-# set_up_switched BOARD...: the last release switches these servers and sets up their backups. Then the owner upgrades Bramble.
+# set_up_switched BOARD...: $package switches these servers and sets up their backups. Then the owner upgrades Bramble.
 set_up_switched() {
     local board
     members=("$@")
     round=0
-    package=released
     : >"$box/expected"
     for board; do
         set_up_original_server "$board"
@@ -72,8 +93,12 @@ set_up_switched() {
         on laptop "$SWITCH_ALL"
     fi
     for board; do
-        on "$board" "sudo bramble backup '$destination'"
+        on "$board" "sudo bramble backup '$destination' --recipient $(grep -om1 'age1.*' "$AGE_IDENTITY")"
     done
+    datastore put /registry/secrets/default/planted "$(jq -nc --arg value $PLANTED_SECRET \
+        '{apiVersion: "v1", kind: "Secret", metadata: {name: "planted", namespace: "default"}, data: {password: $value}}')"
+    watch_secrets $PLANTED_SECRET $JOIN_TOKEN $AGENT_TOKEN $BUCKET_SECRET AGE-SECRET-KEY-1
+    [ "$package" = released ] || return 0
     package=current
     for board in "${!init_pid[@]}"; do
         install_package "$board"
@@ -86,6 +111,7 @@ set_up_switched_cluster() {
     local board
     [ -d "$box/seaweedfs" ] || serve_bucket $BUCKET_SECRET
     destination="s3://backups/$scenario?endpoint=http://$HOST_ADDRESS:$BUCKET_PORT&credentials-file=/root/s3"
+    package=released
     set_up_switched "${SERVERS[@]}"
     for board in "${SERVERS[@]}"; do
         as_root "$board" sh -ec 'systemctl stop k3s; rm -r /etc/lab; bramble del --prefix /registry/leases/ >/dev/null'
@@ -96,8 +122,8 @@ set_up_switched_cluster() {
 backup_carries() {
     local selection=
     ((${#members[@]} == 1)) || selection=--member=$1
-    as_root "$1" sh -ec "rm -rf /root/carried; bramble snapshot files '$destination' $selection --extract /root/carried
-        grep -rqF '$2' /root/carried"
+    as_root "$1" sh -ec "rm -rf /root/carried; bramble snapshot files '$destination' $selection --identity /dev/stdin --extract /root/carried
+        grep -rqF '$2' /root/carried" <"$AGE_IDENTITY"
 }
 
 # await_backups WHAT TEXT
@@ -113,6 +139,14 @@ write_audit_policy() {
         as_root "$1" sh -c "umask 077; cat >$AUDIT_POLICY"
 }
 
+# As k3s does, this names the new key after the time, and puts it first.
+rotate_secrets_key() {
+    jq --arg name "aescbckey-$(date -u +%FT%TZ)" --arg secret "$(openssl rand -base64 32)" \
+        '.resources[0].providers[0].aescbc.keys |= [{$name, $secret}] + .' "$box/$1$ENCRYPTION_KEY" >"$box/rotated"
+    cp "$box/rotated" "$box/$1$ENCRYPTION_KEY"
+    on "$1" 'sudo systemctl restart k3s'
+}
+
 # The installer upgrades k3s. Each server would generate a key of its own, so the owner copies the first one.
 harden_and_upgrade() {
     local board
@@ -122,8 +156,9 @@ harden_and_upgrade() {
             >>"$box/$board$K3S_CONFIG"
         [ "$board" = pi1 ] || cp -p "$box/pi1$ENCRYPTION_KEY" "$box/$board$ENCRYPTION_KEY"
         on "$board" "$(original_line "$board")"
+        [ "$board" != pi1 ] || rotate_secrets_key pi1
     done
-    await_backups 'the encryption key' "$(jq -r '.. | .secret? // empty' "$box/pi1$ENCRYPTION_KEY")"
+    await_backups 'the encryption key' "$(jq -r 'first(.. | .secret? // empty)' "$box/pi1$ENCRYPTION_KEY")"
     await_backups 'the audit policy' "round-$round"
 }
 
@@ -148,7 +183,7 @@ change_servers() {
     await_backups "k3s's version" "$(k3s_version)"
     kubectl create namespace "round-$round"
     kubectl -n "round-$round" create secret generic login --from-literal="password=hush-$round"
-    [[ $(datastore get "/registry/secrets/round-$round/login" | tr -d '\0') == *k8s:enc:aescbc:* ]] || fail "the Secret should be encrypted"
+    [[ $(datastore get "/registry/secrets/round-$round/login" | tr -d '\0') == *k8s:enc:aescbc:v1:aescbckey-2* ]] || fail "the Secret should be encrypted"
     write_key
     for board in "${members[@]}"; do
         on "$board" "sudo sed -i /^ETCD_QUOTA/d /etc/default/bramble
@@ -162,7 +197,7 @@ check_status() {
     local board
     for board in "${members[@]}"; do
         until_true "$board is healthy" status_is "$board" \
-            ".health == \"healthy\" and .k3s == \"switched\" and (.members | length) == ${#members[@]}"
+            ".health == \"healthy\" and .k3s == \"switched\" and .backups.isEncrypted and (.members | length) == ${#members[@]}"
     done
 }
 
@@ -182,7 +217,23 @@ counted() {
     answering y "$@"
     tr -d '\r' <"$box/output" >>"$box/printed"
     ((++commands))
-    ! grep -F -e $BUCKET_SECRET -e $JOIN_TOKEN "$box/printed" || fail "no secret should be printed"
+    ! grep -q '\[y/N\]' "$box/output" || check_plan_fits
+}
+
+# The plan and its question fit a terminal of 80 by 24, apart from the list of files.
+check_plan_fits() {
+    local lines
+    lines=$(sed 's/.*\x1b\[K//; /^Putting back/d; s/\[y\/N\].*//; T; q' "$box/output" | fold -s -w 78 | wc -l)
+    ((lines <= 24)) || fail "the plan should fit 24 lines, not $lines"
+}
+
+# new_cards BOARD...: they have only the package.
+new_cards() {
+    local board
+    for board; do
+        flash "$board"
+        install_package "$board"
+    done
 }
 
 # printed PATTERN: prints that part of the counted commands' output, to the end of its line.
@@ -190,13 +241,34 @@ printed() {
     grep -Eom1 -e "$1.*" "$box/printed"
 }
 
-# install_as_printed BOARD...: a cluster command prints each line below the names of its boards.
+# instruction BOARD PATTERN: like `printed`, for the steps that end with this board's installer line. A cluster command prints them
+# below the names of their boards.
+instruction() {
+    local start="/token is in place on [^.]*$1/"
+    grep -q "${start//\//}" "$box/printed" || start=1
+    sed -n "$start,/curl -sfL/p" "$box/printed" | grep -Eom1 -e "$2.*"
+}
+
+# supply_prerequisites BOARD...: takes the printed steps. Setting the VPN up counts as one command.
+supply_prerequisites() {
+    local board
+    for board; do
+        fails "$board" 'sudo k3s server' 'no memory cgroup'
+        on "$board" "$(instruction "$board" 'sudo sed')"
+        ((++commands))
+        if instruction "$board" "The address $(vpn_address "$board")"; then
+            connect_vpn "$board"
+            ((++commands))
+        fi
+    done
+}
+
+# install_as_printed BOARD...
 install_as_printed() {
     local board line
     for board; do
-        line=$(sed -n "/token is in place on [^.]*$board/,\$p" "$box/printed" | grep -om1 'curl -sfL.*' ||
-            printed 'install k3s as it was: curl') || fail "an installer line should be printed for $board"
-        run_installer "$board" "curl${line#*curl}"
+        line=$(instruction "$board" 'curl -sfL') || fail "an installer line should be printed for $board"
+        run_installer "$board" "$line"
         ((++commands))
     done
 }
@@ -212,8 +284,9 @@ install_as_originally() {
 
 # Some playbooks first run k3s in a transient unit, which has none of k3s.service's drop-ins.
 install_by_playbook() {
+    echo "K3S_TOKEN=$JOIN_TOKEN" >"$box/$1/root/playbook.env"
     on "$1" "sudo systemd-run --quiet --collect --unit=k3s-init --service-type=notify -p NotifyAccess=all -p RuntimeDirectory=k3s \\
-        -p TimeoutStopSec=3 k3s server --token=$JOIN_TOKEN ${ORIGINAL_FLAGS[$1]}"
+        -p TimeoutStopSec=3 -p EnvironmentFile=/root/playbook.env k3s server ${ORIGINAL_FLAGS[$1]}"
     check_serves "$1"
     on "$1" "sudo systemctl stop k3s-init; sudo rm $AUDIT_LOG"
     install_as_originally "$1"
@@ -253,20 +326,40 @@ check_recovered() {
     check_keys
     check_status
     check_reaches_destination "$1"
-    ! as_root "$1" journalctl --unit='bramble*' | grep -F -e $BUCKET_SECRET -e $JOIN_TOKEN || fail "no secret should be logged"
+    ! as_root "$1" journalctl --unit='bramble*' | grep -Ff "$box/secrets" || fail "no secret should be logged"
+    [ "$(kubectl -n kube-system get secrets -o name | grep -c node-password)" = ${#members[@]} ] || fail "each node should keep its name"
     check_configuration "$@"
+}
+
+# All boards lose their power, and must return without a command. The VPN comes up after k3s's first start.
+check_survives_power_cut() {
+    local board
+    cut_power "${members[@]}"
+    switch_on "${members[@]}"
+    for board in "${members[@]}"; do
+        until_true "Bramble serves on $board" as_root "$board" systemctl is-active bramble
+        connect_vpn "$board"
+    done
+    for board in "${members[@]}"; do
+        until_true "k3s runs on $board" as_root "$board" systemctl is-active k3s
+        check_serves "$board"
+        check_reaches_destination "$board"
+    done
+    check_keys
+    check_status
 }
 
 # restore_on BOARD
 restore_on() {
-    attach_destination "$1"
-    counted "$1" "sudo bramble restore \"$destination\""
+    copy_age_key "$1"
+    counted "$1" "sudo bramble restore \"$destination\" --identity key.txt"
 }
 
-# The first new card has the image's default host name, which costs one more command.
-scenario_only_card() {
-    # hostnamectl replaces /etc/hostname and leaves /etc/hosts alone. The service takes the new name at its next start.
-    local renamed='^. (/etc/hostname: is |/etc/hosts: holds 127.0.1.1 |bramble.service: runs with ETCD_NAME=)'
+# The differences between cards with different host names.
+RENAMED='^. (/etc/hostname: holds |/etc/hosts: holds 127.0.1.1 |bramble.service: .* ETCD_NAME=)'
+
+# The new card has the image's default host name.
+scenario_encrypted_loss() {
     rm -f "$box/state/usb.disk"
     destination=/mnt/usb
     set_up_switched pi1
@@ -275,27 +368,43 @@ scenario_only_card() {
     lose_cards pi1
     flash pi1 raspberrypi
     install_package pi1
+    attach_destination pi1
     restore_on pi1
-    follow pi1 'sudo hostnamectl set-hostname'
-    ((++commands))
+    supply_prerequisites pi1
     install_as_printed pi1
-    check_effort 3 1
-    check_recovered pi1 "$renamed"
+    check_effort 4 1
+    check_recovered pi1 "$RENAMED" "^> $K3S_CONFIG.d/00-node-name.yaml: "
+    check_survives_power_cut
+}
+
+# After the second loss, the owner first follows the advice of the new card's status, which chooses a destination.
+scenario_only_card() {
+    package=released
+    scenario_encrypted_loss
 
     change_servers edit_policy_and_upgrade
     lose_cards pi1
-    set_up pi1
+    new_cards pi1
+    attach_destination pi1
+    counted pi1 'sudo bramble backup /mnt/usb'
     restore_on pi1
-    ! printed hostnamectl || fail "the host name should be accepted"
+    supply_prerequisites pi1
     install_as_originally pi1
-    check_effort 2 1
-    check_recovered pi1 "$renamed"
+    check_effort 5 1
+    check_recovered pi1 "$RENAMED"
+    check_survives_power_cut
 }
 
-# replace_member BOARD
+# replace_member BOARD MACHINE: the machine has the directory bramble-cluster, and knows the old card's host key.
 replace_member() {
-    set_up "$1"
-    counted laptop "bramble cluster replace $1 --ssh"
+    local forget
+    forget="ssh-keygen -R $(address "$1")"
+    new_cards "$1"
+    copy_age_key "$2"
+    refused "$2" "bramble cluster replace $1 --ssh" "host key has changed.*$forget"
+    counted "$2" "$forget"
+    counted "$2" "bramble cluster replace $1 --ssh --identity key.txt"
+    supply_prerequisites "$1"
 }
 
 scenario_one_card_of_three() {
@@ -303,35 +412,47 @@ scenario_one_card_of_three() {
 
     change_servers harden_and_upgrade
     lose_cards pi3
-    replace_member pi3
+    replace_member pi3 laptop
     install_as_printed pi3
-    check_effort 2 0
+    check_effort 5 0
     check_recovered pi3
 
+    # The directory bramble-cluster is lost too, and the owner works on the new card.
     change_servers edit_policy_and_upgrade
     lose_cards pi3
-    replace_member pi3
+    cut_power laptop
+    new_cards pi3
+    copy_age_key pi3
+    counted pi3 "bramble cluster new-ca $(address pi1) --ssh"
+    counted pi3 "$(printed 'bramble cluster replace pi3') --identity key.txt"
+    supply_prerequisites pi3
     install_by_playbook pi3
-    check_effort 2 0
-    check_recovered pi3
+    check_effort 5 1
+    check_recovered pi3 '^. /etc/bramble-cluster/(revoked.txt: |boards.txt: holds generation)'
 
     # Only a board's own backups have its own settings and its node's password. Without them, it must not get another board's.
     lose_cards pi2
     weed_shell "$(weed_shell "fs.ls /buckets/backups/$scenario" | grep -o 'pi2-.*' | sed "s|^|fs.rm -r /buckets/backups/$scenario/|")" >/dev/null
     ! as_root pi1 bramble snapshot list "$destination" | grep pi2- || fail "the backups of pi2 should be gone"
-    replace_member pi2
+    replace_member pi2 pi3
+    printed 'left out.*bind-address'
+    printed "no backup with this board's own settings"
     install_as_printed pi2
-    check_effort 2 0
-    check_recovered pi2 "^< $K3S_CONFIG: holds (node-ip|server):" '^. /etc/rancher/node/password: holds '
+    check_effort 4 0
+    check_recovered pi2 "^< $K3S_CONFIG: holds (bind-address|node-ip|server):" '^. /etc/rancher/node/password: holds '
+    check_survives_power_cut
 }
 
 # rebuild_cluster BOARD: every card and the laptop are lost, and the owner restores on that board.
 rebuild_cluster() {
     lose_cards "${SERVERS[@]}"
-    set_up laptop "${SERVERS[@]}"
+    new_cards laptop "${SERVERS[@]}"
+    copy_age_key laptop
+    attach_destination "$1"
     restore_on "$1"
     said 'bramble cluster init .* --ssh'
     counted laptop "$(printed 'bramble cluster init')"
+    supply_prerequisites "${SERVERS[@]}"
 }
 
 check_cluster_recovered() {
@@ -347,13 +468,14 @@ scenario_all_cards() {
     change_servers harden_and_upgrade
     rebuild_cluster pi1
     install_as_printed "${SERVERS[@]}"
-    check_effort 5 1
+    check_effort 11 1
     check_cluster_recovered
 
     change_servers edit_policy_and_upgrade
     rebuild_cluster pi2
     install_by_playbook pi1
     install_as_originally pi2 pi3
-    check_effort 5 1
+    check_effort 11 1
     check_cluster_recovered
+    check_survives_power_cut
 }

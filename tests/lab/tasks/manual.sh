@@ -14,13 +14,11 @@ adaptation=
 # The shell that runs the current section's commands.
 shell='bash'
 
-# A new card with the release's files, and with the USB disk plugged in but not mounted.
+# flash_for_manual [FLASH_STEP]: a new card with the release's files.
 flash_for_manual() {
     local root=$box/pi1
-    flash pi1
+    "${1:-flash}" pi1
     copy_release
-    plug pi1 usb
-    as_root pi1 cp -a /disks/usb /dev/sda1
     install -D /dev/null "$root/etc/lab/controllers"
     # As with k3s, only root can use kubectl.
     install /dev/stdin "$root/usr/local/bin/kubectl" <<'END'
@@ -75,6 +73,10 @@ prepare_section() {
     adaptation=
     shell='bash'
     case $1 in
+    'quick-start#3. Send the backups to the USB disk')
+        plug pi1 usb
+        as_root pi1 cp -a /disks/usb /dev/sda1
+        ;;
     'quick-start#If the card dies')
         save_object before-new-card
         flash_for_manual
@@ -158,6 +160,7 @@ type_command() {
     # The transcript omits the ssh line, and the echo of the answers.
     attempt $host "printf '%s\n' ${answers:-y} | ssh -qtt localhost 'stty cols 100; $shell -eo pipefail line'" | sed -E '1d; /^ +[a-z]\r$/d' ||
         fail_with_output "this should succeed: $1"
+    reboot_if_asked $host
 }
 
 # Joins the lines, which a terminal may have wrapped, and masks colours and the words with digits, which vary between runs.
@@ -283,7 +286,7 @@ scenario_manual() {
     local page
     : >"$box/expected"
     rm -f "$box/state/usb.disk"
-    flash_for_manual
+    flash_for_manual flash_prepared
     mount_disk pi1 usb
     configure_k3s 'cluster-init: true'
     on pi1 'sudo k3s install'

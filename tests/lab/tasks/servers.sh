@@ -14,7 +14,7 @@ set_up_servers() {
     switch_off "${!init_pid[@]}"
     set_up laptop
     for board in "${SERVERS[@]}"; do
-        flash "$board"
+        flash_prepared "$board"
         mkdir -p "$box/$board"/etc/{lab,rancher/k3s}
         echo "$1" >"$box/$board/etc/lab/etcd"
         for behaviour in "${@:2}"; do

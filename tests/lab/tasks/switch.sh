@@ -20,7 +20,7 @@ revision() {
 # set_up_k3s sqlite|etcd [FILE_IN_ETC_LAB...]: a new card on which k3s has run before Bramble is installed.
 set_up_k3s() {
     local behaviour
-    flash pi1
+    flash_prepared pi1
     : >"$box/expected"
     mkdir -p "$box"/pi1/etc/{lab,rancher/k3s}
     for behaviour in "${@:2}"; do
@@ -147,7 +147,7 @@ copy_release() {
 scenario_quick_start() {
     local order
     for order in k3s-first bramble-first; do
-        flash pi1
+        flash_prepared pi1
         rm -f "$box/state/usb.disk"
         mount_disk pi1 usb
         copy_release
@@ -245,7 +245,7 @@ scenario_etcd() {
 
 # The quick start on a new card, and the same with a k3s that has been installed but never started.
 scenario_fresh() {
-    flash pi1
+    flash_prepared pi1
     : >"$box/expected"
     install_package pi1
     refused pi1 "$LEAVE" 'does not use Bramble'
@@ -333,7 +333,7 @@ scenario_refusals() {
     on pi1 'sudo systemctl stop k3s'
     refused_by_k3s "$SWITCH" 'has 2 members'
 
-    flash pi1
+    flash_prepared pi1
     install_package pi1
     on pi1 'sudo k3s install agent'
     refused pi1 "$SWITCH" 'runs an agent'
