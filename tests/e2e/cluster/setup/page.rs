@@ -12,7 +12,7 @@ fn follow(boards: &Boards, heading: &str) -> String {
     let section =
         PAGES.iter().flat_map(|page| page.split("\n## ")).find(|section| section.lines().next() == Some(heading)).unwrap();
     let (script, _) = section.split_once("```sh\n").unwrap().1.split_once("```").unwrap();
-    let output = boards.sh(script).success();
+    let output = boards.sh(&script.replace("=192.168.1.1", "=10.79.0.")).success();
     println!("{script}{output}");
     output
 }
