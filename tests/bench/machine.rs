@@ -1,6 +1,7 @@
 //! Describes the machine and the versions that a result was measured with.
 
 use std::collections::BTreeMap;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -39,11 +40,12 @@ fn build() -> &'static str {
     if binary.windows(loader.len()).take(4096).any(|bytes| bytes == loader) { "glibc" } else { "static" }
 }
 
-/// The short commit hash, followed by `-changed` if the server's sources have uncommitted changes.
+/// The commit that the binary names. `make bench` and `make dist` give it one.
 fn commit() -> String {
-    let git = |args: &[&str]| first_line(Command::new("git").arg("-C").arg(tidy::root()).args(args));
-    let changed = git(&["status", "--porcelain", "--", "src", "Cargo.toml", "Cargo.lock"]);
-    git(&["rev-parse", "--short", "HEAD"]) + if changed.is_empty() { "" } else { "-changed" }
+    let output = Command::new(under_test()).arg0("etcd").arg("--version").output().expect("run the binary under test");
+    let text = String::from_utf8_lossy(&output.stdout);
+    let commit = text.lines().find_map(|line| line.strip_prefix("Git SHA: "));
+    commit.filter(|commit| *commit != "not provided").unwrap_or("unknown").to_owned()
 }
 
 fn first_line(command: &mut Command) -> String {
