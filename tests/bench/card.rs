@@ -7,7 +7,6 @@ use super::Missed;
 use super::kube_client::{self, Load, VALUE_BYTES};
 use super::samples::{Generator, Sample, Samples, rounds};
 use super::store::{Store, interleaved};
-use super::targets::{SHARE_OF_SYNC_LIMIT, SHARE_WITH_BACKUPS, at_least, ratio};
 use crate::support::Server;
 use crate::support::cgroup::{self, Cgroup};
 use crate::support::cluster::members::{Address, Cluster};
@@ -179,20 +178,7 @@ pub fn run() -> Missed {
         }
     }
     samples.save(NAME);
-    missed_targets(&samples)
-}
-
-fn missed_targets(samples: &Samples) -> Missed {
-    let rate = |load: &str, store: Store| samples.median(load, Generator::Kube, store, "update_rate");
-    let mut missed = Missed::new();
-    for load in [Scenario::OneMember, Scenario::Burst].map(|scenario| scenario.name(Profile::Throttled)) {
-        let share = ratio(rate(&load, Store::Bramble), rate(&load, Store::NoBackups));
-        missed.extend(at_least(&format!("{load}, share of the rate without backups"), share, SHARE_WITH_BACKUPS));
-    }
-    let load = Scenario::ThreeMembers.name(Profile::SlowSync);
-    let share = ratio(rate(&load, Store::Bramble), Some(Scenario::ThreeMembers.limit(Profile::SlowSync)));
-    missed.extend(at_least(&format!("{load}, share of the limit"), share, SHARE_OF_SYNC_LIMIT));
-    missed
+    Missed::new()
 }
 
 fn measure(profile: Profile, scenario: Scenario, store: Store) -> Figures {

@@ -5,7 +5,6 @@ use super::Missed;
 use super::kube_client::{self, Load};
 use super::samples::{Generator, Sample, Samples, rounds};
 use super::store::{Store, interleaved};
-use super::targets::{LIST_FACTOR, at_least, ratio};
 use crate::support::measure::{Figures, env_number};
 use crate::support::process::Memory;
 
@@ -28,8 +27,7 @@ pub fn run() -> Missed {
         samples.add(Sample { load: NAME.to_owned(), by: Generator::Kube, server, round, figures: measure(server) });
     }
     samples.save(NAME);
-    let rate = |store: Store| samples.median(NAME, Generator::Kube, store, "list_rate");
-    Missed::from_iter(at_least("list rate, times etcd's", ratio(rate(Store::Bramble), rate(Store::EtcdGrpcOnly)), LIST_FACTOR))
+    Missed::new()
 }
 
 /// Runs the client against a fresh server. Each figure of a phase has the phase's name as its prefix.

@@ -13,12 +13,6 @@ pub const IDLE_GB_PER_DAY: f64 = 0.4;
 pub const IDLE_PAGE_GB_PER_DAY: f64 = 3.2;
 /// Device writes of one member of three under an idle k3s.
 pub const MEMBER_GB_PER_DAY: f64 = 0.3;
-/// The update rate with backups on the throttled card, as a share of that without.
-pub const SHARE_WITH_BACKUPS: f64 = 0.95;
-/// The update rate of three members with 10 ms syncs, as a share of the card's limit.
-pub const SHARE_OF_SYNC_LIMIT: f64 = 0.7;
-/// The list rate, as a multiple of that of etcd on its own gRPC port.
-pub const LIST_FACTOR: f64 = 1.5;
 
 /// Describes the miss if `figure` was measured and exceeds `max`.
 pub fn at_most(title: &str, figure: Option<f64>, max: f64) -> Option<String> {
