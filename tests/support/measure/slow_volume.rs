@@ -1,5 +1,5 @@
-//! A block device with a configurable flush latency: ext4 on a loop device, backed by a file in a
-//! FUSE file system whose `fsync` sleeps.
+//! A block device with a configurable flush latency and bandwidth: ext4 on a loop device, backed by a file in a
+//! FUSE file system that serves one request at a time, and sleeps.
 //!
 //! Both servers therefore wait at the same point, however they sync. As on an SD card, no other I/O
 //! reaches the device during a flush. Reads from the page cache are unaffected.
@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{
     BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
@@ -26,6 +26,13 @@ use crate::support::volume::Volume;
 /// The size of a flash page, which is programmed as a whole.
 pub const FLASH_PAGE_BYTES: u64 = 16 << 10;
 
+/// The speed of the simulated SD card. The limits also hold for ext4's journal.
+const CARD_FLUSH_TIME: Duration = Duration::from_millis(10);
+const CARD_WRITE_BYTES_PER_SECOND: f64 = 10e6;
+const CARD_READ_BYTES_PER_SECOND: f64 = 20e6;
+/// The idle time that the next transfer may use up, which absorbs the overhead of FUSE and of sleeping.
+const TRANSFER_ALLOWANCE: Duration = Duration::from_millis(1);
+
 const DEFAULT_BYTES: u64 = 1 << 29;
 const NAME: &str = "image";
 const ROOT: u64 = 1;
@@ -37,7 +44,7 @@ const ATTRIBUTE_TTL: Duration = Duration::from_secs(3600);
 pub struct SlowVolume {
     /// The file system.
     pub volume: Volume,
-    flush_state: FlushState,
+    state: DeviceState,
     held: HeldReplies,
     _session: BackgroundSession,
     dir: TempDir,
@@ -60,19 +67,20 @@ impl SlowVolume {
         let dir = tempfile::Builder::new().prefix("bramble-slow-").tempdir().unwrap();
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("slow-device".to_owned()), MountOption::NoAtime];
-        let flush_state = FlushState::default();
+        let state = DeviceState::default();
         let held = HeldReplies::default();
         let device = Device {
             content: Mutex::new(vec![0; bytes as usize]),
             unflushed_pages: Mutex::default(),
-            flush_state: flush_state.clone(),
+            busy_until: Mutex::new(Instant::now()),
+            state: state.clone(),
             held: held.clone(),
         };
         match fuser::spawn_mount(device, dir.path(), &config) {
             Ok(session) => {
                 let own = tempfile::Builder::new().prefix("bramble-volume-").tempdir().unwrap();
                 let volume = Volume::mount_image(&dir.path().join(NAME), options, own)?;
-                Some(SlowVolume { volume, flush_state, held, _session: session, dir })
+                Some(SlowVolume { volume, state, held, _session: session, dir })
             }
             Err(why) => {
                 crate::support::skipped(&format!("cannot mount FUSE for a slow device: {why}"));
@@ -83,26 +91,37 @@ impl SlowVolume {
 
     /// Sets the duration of every later flush.
     pub fn set_flush_time(&self, time: Duration) {
-        self.flush_state.nanos.store(time.as_nanos() as u64, Ordering::SeqCst);
+        self.state.flush_nanos.store(time.as_nanos() as u64, Ordering::SeqCst);
+    }
+
+    /// Gives the device the speed of an SD card, or lifts those limits.
+    #[allow(dead_code, reason = "used only by the benchmarks")]
+    pub fn set_card_speed(&self, is_limited: bool) {
+        self.set_flush_time(if is_limited { CARD_FLUSH_TIME } else { Duration::ZERO });
+        self.state.limits_bandwidth.store(is_limited, Ordering::SeqCst);
+    }
+
+    /// Empties the image's page cache, through which the loop device reads.
+    pub fn evict_image(&self) {
+        let image = File::open(self.dir.path().join(NAME)).unwrap();
+        rustix::fs::fadvise(image, 0, None, rustix::fs::Advice::DontNeed).unwrap();
     }
 
     /// Makes all reads, writes and flushes of the device wait until the result is dropped.
     pub fn stall(&self) -> Stall {
-        // The loop device reads through the image's page cache.
-        let image = File::open(self.dir.path().join(NAME)).unwrap();
-        rustix::fs::fadvise(image, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        self.evict_image();
         self.held.0.lock().unwrap().get_or_insert_default();
         Stall(self.held.clone())
     }
 
     /// The number of flushes so far.
     pub fn flushes(&self) -> u64 {
-        self.flush_state.flushes.load(Ordering::SeqCst)
+        self.state.flushes.load(Ordering::SeqCst)
     }
 
     /// The number of distinct flash pages that were written between two flushes, summed over all flushes.
     pub fn flushed_pages(&self) -> u64 {
-        self.flush_state.pages.load(Ordering::SeqCst)
+        self.state.pages.load(Ordering::SeqCst)
     }
 }
 
@@ -136,8 +155,9 @@ impl HeldReplies {
 }
 
 #[derive(Clone, Default)]
-struct FlushState {
-    nanos: Arc<AtomicU64>,
+struct DeviceState {
+    flush_nanos: Arc<AtomicU64>,
+    limits_bandwidth: Arc<AtomicBool>,
     flushes: Arc<AtomicU64>,
     pages: Arc<AtomicU64>,
 }
@@ -145,11 +165,22 @@ struct FlushState {
 struct Device {
     content: Mutex<Vec<u8>>,
     unflushed_pages: Mutex<BTreeSet<u64>>,
-    flush_state: FlushState,
+    busy_until: Mutex<Instant>,
+    state: DeviceState,
     held: HeldReplies,
 }
 
 impl Device {
+    fn transfer(&self, bytes: usize, bytes_per_second: f64) {
+        if self.state.limits_bandwidth.load(Ordering::SeqCst) {
+            let mut busy_until = self.busy_until.lock().expect("the lock is not poisoned");
+            let now = Instant::now();
+            let start = (*busy_until).max(now.checked_sub(TRANSFER_ALLOWANCE).unwrap_or(now));
+            *busy_until = start + Duration::from_secs_f64(bytes as f64 / bytes_per_second);
+            std::thread::sleep(busy_until.saturating_duration_since(now));
+        }
+    }
+
     fn content(&self) -> MutexGuard<'_, Vec<u8>> {
         self.content.lock().expect("the lock is not poisoned")
     }
@@ -242,6 +273,7 @@ impl Filesystem for Device {
         let content = self.content();
         let from = (offset as usize).min(content.len());
         let data = content[from..(from + size as usize).min(content.len())].to_vec();
+        self.transfer(data.len(), CARD_READ_BYTES_PER_SECOND);
         self.held.send(move || reply.data(&data));
     }
 
@@ -261,6 +293,7 @@ impl Filesystem for Device {
             Some(range) => {
                 range.copy_from_slice(data);
                 self.unflushed_pages().extend(offset / FLASH_PAGE_BYTES..(offset + data.len() as u64).div_ceil(FLASH_PAGE_BYTES));
+                self.transfer(data.len(), CARD_WRITE_BYTES_PER_SECOND);
                 let length = data.len() as u32;
                 self.held.send(move || reply.written(length));
             }
@@ -269,9 +302,9 @@ impl Filesystem for Device {
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.flush_state.flushes.fetch_add(1, Ordering::SeqCst);
-        self.flush_state.pages.fetch_add(std::mem::take(&mut *self.unflushed_pages()).len() as u64, Ordering::SeqCst);
-        std::thread::sleep(Duration::from_nanos(self.flush_state.nanos.load(Ordering::SeqCst)));
+        self.state.flushes.fetch_add(1, Ordering::SeqCst);
+        self.state.pages.fetch_add(std::mem::take(&mut *self.unflushed_pages()).len() as u64, Ordering::SeqCst);
+        std::thread::sleep(Duration::from_nanos(self.state.flush_nanos.load(Ordering::SeqCst)));
         self.held.send(move || reply.ok());
     }
 }
@@ -279,7 +312,6 @@ impl Filesystem for Device {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::FileExt;
-    use std::time::Instant;
 
     use super::*;
 
