@@ -139,7 +139,7 @@ pub fn evict(dir: &Path) {
         let path = entry.unwrap().path();
         if path.is_dir() {
             evict(&path);
-        } else {
+        } else if path.is_file() {
             let file = File::open(path).unwrap();
             file.sync_all().unwrap();
             rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();

@@ -6,6 +6,7 @@
 //!
 //! A benchmark prints and saves its [`results`], and the exit status is 1 if any missed one of the [`targets`].
 
+mod apiserver;
 mod background;
 mod backup;
 mod backup_log;
@@ -52,6 +53,11 @@ type Missed = Vec<String>;
 type Benchmark = (&'static str, fn() -> Missed, &'static str);
 
 const BENCHMARKS: &[Benchmark] = &[
+    (
+        apiserver::NAME,
+        apiserver::run,
+        "Requests to kube-apiserver, and its start, on a simulated SD card; needs root (LOADS, ROUNDS)",
+    ),
     (kubernetes::NAME, kubernetes::run, "kube-apiserver's updates, watch and lists over mutual TLS, beside kine (ROUNDS, TOTAL)"),
     (card::NAME, card::run, "Kubernetes' updates on a disk as slow as an SD card, beside kine; needs root (LOADS, ROUNDS)"),
     (steady_state::NAME, steady_state::run, "A burst on stores that reuse the WAL segments of an earlier one; needs root"),

@@ -13,6 +13,14 @@ pub const IDLE_GB_PER_DAY: f64 = 0.4;
 pub const IDLE_PAGE_GB_PER_DAY: f64 = 3.2;
 /// Device writes of one member of three under an idle k3s.
 pub const MEMBER_GB_PER_DAY: f64 = 0.3;
+/// The rate of 16 clients of kube-apiserver on the card, as a share of that with the data in memory.
+pub const SHARE_OF_APISERVER_LIMIT: f64 = 0.8;
+/// Their slowest request, as a multiple of that with etcd.
+pub const SLOWEST_FACTOR: f64 = 0.5;
+/// The rate of one client, as a multiple of that with etcd.
+pub const ONE_CLIENT_FACTOR: f64 = 2.0;
+/// The time from a power cut to a ready kube-apiserver, as a multiple of that with SQLite.
+pub const START_FACTOR_OF_SQLITE: f64 = 1.2;
 
 /// Describes the miss if `figure` was measured and exceeds `max`.
 pub fn at_most(title: &str, figure: Option<f64>, max: f64) -> Option<String> {

@@ -137,6 +137,15 @@ fn parse(mut response: &[u8]) -> Response {
     Response { body: String::from_utf8_lossy(&joined).into_owned(), ..head }
 }
 
+/// Reads one response from a connection that stays open.
+pub fn read_response(input: &mut impl BufRead) -> Response {
+    let head = read_head(input);
+    let mut body = vec![0; head.headers.get("content-length").map_or(0, |length| length.parse().unwrap())];
+    input.read_exact(&mut body).expect("a complete body");
+    while is_chunked(&head) && read_chunk(input, &mut body).expect("a complete chunk") {}
+    Response { body: String::from_utf8_lossy(&body).into_owned(), ..head }
+}
+
 /// Reads the status line and the headers.
 fn read_head(input: &mut impl BufRead) -> Response {
     let mut lines = input.lines().map(|line| line.expect("the HTTP headers"));

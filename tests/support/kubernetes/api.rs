@@ -1,11 +1,11 @@
 //! A REST client of the apiserver, for requests that are too frequent to start kubectl for each.
 
-use std::io::{Read, Write};
+use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 
 use serde_json::Value;
 
-use crate::support::http::connect;
+use crate::support::http::{Response, connect, read_response};
 use crate::support::server::Target;
 
 /// A client that opens a connection for each request. An `Err` holds the whole response, or the I/O error.
@@ -26,6 +26,17 @@ impl Api {
     /// Creates an object in the collection at `path`, and returns it.
     pub fn create(&self, path: &str, object: &Value) -> Result<Value, String> {
         self.request("POST", path, "application/json", &object.to_string())
+    }
+
+    /// Returns a function that creates objects in the collection at `path`, over one connection.
+    #[allow(dead_code, reason = "used only by the benchmarks")]
+    pub fn creator(&self, path: &str) -> impl FnMut(&str) -> Response {
+        let mut socket = BufReader::new(connect(&self.0));
+        move |object| {
+            let headers = format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", object.len());
+            socket.get_mut().write_all(format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n{object}").as_bytes()).unwrap();
+            read_response(&mut socket)
+        }
     }
 
     /// Applies a JSON merge patch (RFC 7386), and returns the object.

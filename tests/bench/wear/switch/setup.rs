@@ -1,6 +1,6 @@
 //! The settings of the store and of the control plane, before and after a switch.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::store::Store;
 use crate::support::kubernetes::control_plane::{self, ControlPlane};
@@ -75,12 +75,22 @@ impl Setup {
         matches!(self, Setup::Before | Setup::T4)
     }
 
+    /// The options with which the card is mounted.
+    pub fn mount_options(self) -> &'static str {
+        if self == Setup::LowWear { LAZYTIME } else { NOATIME }
+    }
+
     /// Starts the store on a new device.
     pub(super) fn start_store(self) -> Instance {
-        let mount = if self == Setup::LowWear { LAZYTIME } else { NOATIME };
-        let device = SlowVolume::mount_with(mount).expect("this benchmark needs root, FUSE and loop devices");
-        let builder = Server::builder().binary(self.store().binary()).data_dir(device.volume.path().join("data"));
-        let server = match self {
+        let device = SlowVolume::mount_with(self.mount_options()).expect("this benchmark needs root, FUSE and loop devices");
+        let server = self.start_server(device.volume.path());
+        Instance { store: self.store(), has_backups: self.store() == Store::Bramble, server, device }
+    }
+
+    /// Starts a new store within `dir`.
+    pub fn start_server(self, dir: &Path) -> Server {
+        let builder = Server::builder().binary(self.store().binary()).data_dir(dir.join("data"));
+        match self {
             Setup::Before => start_kine(builder, KineDriver::Sqlite("NORMAL")),
             Setup::Etcd => builder.security(Security::Mutual).flag("--snapshot-count=10000").start(),
             Setup::T4 => start_kine(builder, KineDriver::T4),
@@ -90,8 +100,23 @@ impl Setup {
                 relaxed.security(Security::Mutual).flag(MAX_REQUEST_BYTES).start()
             }
             Setup::Durable => builder.installed().flag(MAX_REQUEST_BYTES).start(),
-        };
-        Instance { store: self.store(), has_backups: self.store() == Store::Bramble, server, device }
+        }
+    }
+
+    /// Starts a killed store again, and waits until it accepts clients.
+    pub fn restart_server(self, server: &mut Server) {
+        if self.uses_kine() {
+            std::fs::remove_file(kine_socket(server)).unwrap();
+            spawn_kine(server);
+        } else {
+            server.spawn();
+            server.wait_ready();
+        }
+    }
+
+    /// The store as the apiserver reaches it.
+    pub fn endpoint(self, server: &Server) -> control_plane::Store<'_> {
+        if self.uses_kine() { control_plane::Store::without_tls(self.url(server)) } else { server.into() }
     }
 
     /// The URL of the store that [`Setup::start_store`] started.
@@ -101,8 +126,7 @@ impl Setup {
 
     /// Starts the apiserver, the controller manager and the scheduler, and stand-ins for k3s's other elections.
     pub(super) fn start_control_plane(self, server: &Server) -> ControlPlane {
-        let store = if self.uses_kine() { control_plane::Store::without_tls(self.url(server)) } else { server.into() };
-        let mut plane = ControlPlane::start_apiserver_only(&store, &[]);
+        let mut plane = ControlPlane::start_apiserver_only(&self.endpoint(server), &[]);
         match self {
             Setup::Before => plane.start_controllers_without_election(),
             Setup::LowWear | Setup::Durable => {
@@ -126,9 +150,13 @@ fn start_kine(builder: Builder, driver: KineDriver) -> Server {
     for flag in ["--server-cert-file=", "--server-key-file=", "--trusted-ca-file=", "--compact-interval=0s"] {
         server.add_flag(flag);
     }
-    server.spawn();
-    until("kine's socket", || kine_socket(&server).exists().then_some(()));
+    spawn_kine(&mut server);
     server
+}
+
+fn spawn_kine(server: &mut Server) {
+    server.spawn();
+    until("kine's socket", || kine_socket(server).exists().then_some(()));
 }
 
 fn kine_socket(server: &Server) -> PathBuf {

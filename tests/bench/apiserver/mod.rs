@@ -1,0 +1,140 @@
+//! Measures an owner's tasks at kube-apiserver, with each of k3s's stores on a simulated SD card.
+
+mod card;
+mod clients;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use self::card::Card;
+use crate::Missed;
+use crate::backup_log::back_up;
+use crate::samples::{Generator, Sample, Samples, rounds};
+use crate::store::Store;
+use crate::support::Server;
+use crate::support::corruption::change_boot_id;
+use crate::support::kubernetes::control_plane::ControlPlane;
+use crate::support::measure::{Figures, wanted};
+use crate::support::wait::until;
+use crate::targets::{self, at_least, at_most, ratio};
+use crate::wear::switch::Setup;
+
+/// The benchmark's name.
+pub const NAME: &str = "apiserver";
+/// The load that creates Deployments on the card.
+const CREATE: &str = "create";
+/// The same with Bramble's data in memory, so that kube-apiserver is the limit.
+const LIMIT: &str = "limit";
+/// The load that starts after a power cut.
+const START: &str = "start";
+
+/// Bramble has the settings that a switch proposes.
+const SETUPS: [Setup; 4] = [Setup::LowWear, Setup::Etcd, Setup::Before, Setup::T4];
+const CLIENTS: usize = 16;
+const WARM_UP: Duration = Duration::from_secs(2);
+const TASK_TIME: Duration = Duration::from_secs(12);
+const STORED_MEGABYTES: [usize; 2] = [30, 300];
+
+/// Runs the `apiserver` benchmark.
+pub fn run() -> Missed {
+    let mut samples = Samples::create(NAME);
+    for round in 0..rounds() {
+        let mut measure = |load: &str, setup: Setup, task: fn(Setup) -> Figures| {
+            let server = setup.store();
+            if wanted(&format!("{load}-{server:?}")) {
+                samples.add(Sample { load: load.into(), by: Generator::Kube, server, round, figures: task(setup) });
+            }
+        };
+        measure(LIMIT, Setup::LowWear, create_in_memory);
+        for setup in SETUPS.into_iter().cycle().skip(round).take(SETUPS.len()) {
+            measure(CREATE, setup, create_on_card);
+            measure(START, setup, start_after_power_cut);
+        }
+    }
+    samples.save(NAME);
+    missed_targets(&samples)
+}
+
+fn missed_targets(samples: &Samples) -> Missed {
+    let median = |load, store: Store, figure: &str| samples.median(load, Generator::Kube, store, figure);
+    let versus = |load, store, figure: &str| ratio(median(load, Store::Bramble, figure), median(load, store, figure));
+    let share = ratio(median(CREATE, Store::Bramble, "many_rate"), median(LIMIT, Store::Bramble, "many_rate"));
+    let mut missed = vec![
+        at_least("16 clients, share of the limit", share, targets::SHARE_OF_APISERVER_LIMIT),
+        at_most("their slowest request, times etcd's", versus(CREATE, Store::Etcd, "many_slowest_s"), targets::SLOWEST_FACTOR),
+        at_least("one client, times etcd's rate", versus(CREATE, Store::Etcd, "one_rate"), targets::ONE_CLIENT_FACTOR),
+        at_least("the same beside a pull", versus(CREATE, Store::Etcd, "pull_rate"), targets::ONE_CLIENT_FACTOR),
+    ];
+    for megabytes in STORED_MEGABYTES {
+        for (store, factor) in [(Store::Etcd, 1.0), (Store::Kine, targets::START_FACTOR_OF_SQLITE)] {
+            let title = format!("start with {megabytes} MB, times that of {}", store.name());
+            missed.push(at_most(&title, versus(START, store, &format!("ready_{megabytes}_s")), factor));
+        }
+    }
+    missed.into_iter().flatten().collect()
+}
+
+/// Starts a store in `dir`, and an apiserver on it.
+fn start(setup: Setup, dir: &Path) -> (Server, ControlPlane) {
+    let server = setup.start_server(dir);
+    let plane = ControlPlane::start_apiserver_only(&setup.endpoint(&server), &[]);
+    until("the default namespace", || plane.api().get("/api/v1/namespaces/default").ok());
+    // From its first backup on, a member keeps its WAL.
+    if setup.store() == Store::Bramble {
+        back_up(&server);
+    }
+    (server, plane)
+}
+
+fn create(plane: &ControlPlane) -> Figures {
+    let api = plane.api();
+    clients::create_deployments(&api, "warm-up", 1, WARM_UP);
+    let mut figures = clients::create_deployments(&api, "one", 1, TASK_TIME);
+    figures.extend(clients::create_deployments(&api, "many", CLIENTS, TASK_TIME));
+    figures
+}
+
+fn create_in_memory(setup: Setup) -> Figures {
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (_server, plane) = start(setup, dir.path());
+    create(&plane)
+}
+
+fn create_on_card(setup: Setup) -> Figures {
+    let card = Card::mount(setup.mount_options());
+    let (_server, plane) = start(setup, card.path());
+    card.at_its_speed(|| {
+        let mut figures = create(&plane);
+        figures.extend(card.during_image_pull(|| clients::create_deployments(&plane.api(), "pull", 1, TASK_TIME)));
+        figures
+    })
+}
+
+fn start_after_power_cut(setup: Setup) -> Figures {
+    let card = Card::mount(setup.mount_options());
+    let (mut server, mut plane) = start(setup, card.path());
+    let mut figures = Figures::new();
+    let mut stored = 0;
+    for megabytes in STORED_MEGABYTES {
+        clients::create_secrets(&plane.api(), stored..megabytes);
+        stored = megabytes;
+        // A store of this size is older than one interval of the backups.
+        if setup.store() == Store::Bramble {
+            back_up(&server);
+        }
+        plane.stop_components();
+        server.kill();
+        if setup.store() == Store::Bramble {
+            change_boot_id(server.data_dir());
+        }
+        card.empty_caches();
+        card.at_its_speed(|| {
+            let begin = Instant::now();
+            setup.restart_server(&mut server);
+            figures.insert(format!("store_{megabytes}_s"), begin.elapsed().as_secs_f64());
+            plane.start_apiserver(&setup.endpoint(&server), &[]);
+            figures.insert(format!("ready_{megabytes}_s"), begin.elapsed().as_secs_f64());
+        });
+    }
+    figures
+}
