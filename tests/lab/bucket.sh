@@ -1,5 +1,6 @@
 # shellcheck shell=bash disable=SC2154 # container.sh sets these variables
 # SeaweedFS as an S3 server on the machines' bridge. WEED names its program. It ends with the run.
+# Its sockets in /tmp are named after its ports, so two runs cannot share a machine.
 
 BUCKET_PORT=8333
 
