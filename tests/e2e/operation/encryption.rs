@@ -37,11 +37,12 @@ fn system_restore_of_an_older_plain_backup_resumes_no_plain_ones() {
     let Some(site) = Start::Switched.boot() else { return };
     let plain = site.ok("bramble backup /mnt/usb >/dev/null; ls /mnt/usb/bramble/*.gz | tail -n 1");
     site.prints(&format!("bramble backup {}", hand_out_key(&site)), &[plain.rsplit('/').next().unwrap()]);
-    for (flags, phrase) in [("", "Backups stay on this card"), ("--identity key.txt", "Backups stay encrypted")] {
-        wipe_card(&site, 1);
-        site.prints(&format!("bramble restore --yes {flags} {plain}"), &[phrase]);
-        site.ok("./k3s install");
-    }
+    wipe_card(&site, 1);
+    site.prints(&format!("bramble restore --yes {plain}"), &["Backups stay on this card"]);
+    site.ok("./k3s install");
+    site.refuses("bramble backup /mnt/usb", 1, "--yes");
+    wipe_card(&site, 1);
+    site.prints(&format!("bramble restore --yes --identity key.txt {plain}"), &["Backups stay encrypted"]);
 }
 
 #[test]

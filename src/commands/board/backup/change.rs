@@ -61,6 +61,18 @@ impl Change {
         plan::decide(&facts)
     }
 
+    /// Whether plain backups would follow this member's encrypted ones, as after a restore that could not read their recipients. An
+    /// unused store takes no backup, and gets the recipients with its restore.
+    pub fn ends_encryption(&self, service: &Service) -> bool {
+        if !self.recipients.is_empty()
+            || service.local_status().is_ok_and(|status| status.header.unwrap_or_default().revision <= 1)
+        {
+            return false;
+        }
+        let backups = self.destination.as_ref().and_then(|destination| destination.backups().ok()).unwrap_or_default();
+        backups.iter().rfind(|backup| backup.is_of(&service.config.name)).is_some_and(|backup| backup.is_encrypted)
+    }
+
     /// Carries out `plan`. The settings are kept only if a backup with them succeeds.
     pub fn apply(&self, service: &Service, plan: &Activation) -> Result<()> {
         let created = self.new_dir().filter(|dir| !dir.exists());

@@ -128,6 +128,12 @@ impl BackupArgs {
             plan.say(change::describe_log(destination, plan::log_interval(destination)));
         }
         plan.risks.clone_from(&activation.risks);
+        if !self.no_encryption && change.ends_encryption(service) {
+            plan.risks.push(
+                "this board's last backup there is encrypted, and the next would not be. Add --recipient, or --no-encryption"
+                    .into(),
+            );
+        }
         if operation.agree(&plan)? {
             change.apply(service, &activation)?;
             if self.no_encryption || !self.recipient.is_empty() {
