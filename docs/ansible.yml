@@ -1,4 +1,4 @@
-# Follows the quick start on each board, which must have a disk at /mnt/usb. See install.md.
+# Follows the guide on each board, which must have a disk at /mnt/usb. See install.md.
 - name: Put k3s on Bramble
   hosts: all
   become: true

@@ -73,11 +73,11 @@ prepare_section() {
     adaptation=
     shell='bash'
     case $1 in
-    'quick-start#3. Send the backups to the USB disk')
+    'guide#3. Send the backups to the USB disk')
         plug pi1 usb
         as_root pi1 cp -a /disks/usb /dev/sda1
         ;;
-    'quick-start#If the card dies')
+    'guide#If the card dies')
         save_object before-new-card
         flash_for_manual
         install_package pi1
@@ -123,13 +123,13 @@ prepare_section() {
 check_section() {
     case $1 in
     'README#Three commands') check_uses external ;;
-    'quick-start#2. Switch k3s')
+    'guide#2. Switch k3s')
         fails pi1 'bramble status' sudo
         [ "$(wc -l <"$box/output")" = 1 ] || fail_with_output "a missing sudo should be one line"
         on pi1 'systemctl show bramble --property=Environment'
         said ETCD_RELAXED_PREFIXES
         ;;
-    'quick-start#If the card dies')
+    'guide#If the card dies')
         follow_installer pi1
         kubectl get configmap before-new-card
         ;;
@@ -281,7 +281,7 @@ check_sections_exist() {
     ! sed -n "s/^    '\([^']*\)').*/--- \1/p" "${BASH_SOURCE[0]}" | grep -vxFf "$box/sections" || fail "the manual should have those sections"
 }
 
-# The README meets a running k3s, and the quick start a new card. Neither needs kine.
+# The README meets a running k3s, and the guide a new card. Neither needs kine.
 scenario_manual() {
     local page
     : >"$box/expected"
@@ -297,7 +297,7 @@ scenario_manual() {
     flash_for_manual
     # This is Kubernetes's default. The stand-in would compact every 5 s.
     configure_k3s 'kube-apiserver-arg: [etcd-compaction-interval=5m]'
-    for page in quick-start tutorial status recovery backups; do
+    for page in guide tutorial status recovery backups; do
         follow_page "docs/$page.md"
     done
     check_sections_exist
