@@ -2,7 +2,7 @@
 # Prints the path of the Debian tree that container.sh boots. The first call downloads it, and needs root and mmdebstrap.
 set -eu
 
-packages=systemd-sysv,dbus,libpam-systemd,libnss-systemd,init-system-helpers,openssh-server,openssh-client,sudo,procps,sqlite3
+packages=systemd-sysv,dbus,libpam-systemd,libnss-systemd,init-system-helpers,openssh-server,openssh-client,sudo,procps,sqlite3,restic
 cache=$(realpath -m "${CARGO_TARGET_DIR:-$(dirname "$0")/../target}/debian")
 tree=$cache/bookworm-$(echo $packages | cksum | cut -d' ' -f1)
 

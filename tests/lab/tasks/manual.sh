@@ -7,12 +7,11 @@ MARKER='^<!-- not run: (.+) -->$'
 QUESTION='^(.*\? \[.*\]) (.+)$'
 # No scenario decrypts, so its secret key is not kept.
 AGE_RECIPIENT=age1vf89wgqj746e8xnkwrsrhqf8wwfr5uj86552csv2v367vjfjr4sqal0er8
+VOLUME_FILE=/var/lib/rancher/k3s/storage/shop/photo
 blocks_run=0
 blocks_marked=0
 # A sed script that adapts the example values of the current section.
 adaptation=
-# The shell that runs the current section's commands.
-shell='bash'
 
 # flash_for_manual [FLASH_STEP]: a new card with the release's files.
 flash_for_manual() {
@@ -59,10 +58,8 @@ save_object() {
     until_true "the backups have $1" as_root pi1 bramble registry get configmap "default/$1" --backup /mnt/usb
 }
 
-# Creates and deletes the objects of the example for `undo`.
+# Deletes the objects of the example for `undo`.
 make_mistakes() {
-    kubectl create -f /lab/guest/mistakes.yaml
-    kubectl -n shop wait --for='jsonpath={.status.phase}=Bound' pvc/data
     kubectl -n monitoring label --overwrite secrets -l name=grafana status=uninstalling
     kubectl -n monitoring delete configmaps,secrets -l name=grafana
     kubectl delete namespace shop
@@ -71,7 +68,6 @@ make_mistakes() {
 # prepare_section PAGE#HEADING: brings about the situation that the section describes.
 prepare_section() {
     adaptation=
-    shell='bash'
     case $1 in
     'guide#3. Send the backups to the USB disk')
         plug pi1 usb
@@ -91,13 +87,14 @@ prepare_section() {
         save_object before-damage
         as_root pi1 sh -c 'systemctl stop k3s bramble; shred -n 1 /var/lib/bramble/member/snap/db /var/lib/bramble/member/wal/*'
         ;;
-    'recovery#Undo a mistake') make_mistakes ;;
-    'recovery#Protect the files in volumes')
-        shell='sudo bash'
+    'guide#Undo a mistake') make_mistakes ;;
+    'guide#Keep the volume of a deleted claim')
+        kubectl create -f /lab/guest/mistakes.yaml
+        kubectl -n shop wait --for='jsonpath={.status.phase}=Bound' pvc/data
         kubectl patch pv shop -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'
         ;;
-    'recovery#Revert an edit')
-        shell='sudo bash'
+    'guide#Back the files up every night') as_root pi1 install -D -m 640 -o 999 /etc/debian_version $VOLUME_FILE ;;
+    'guide#Revert an edit')
         until_true "the key history has a date after the undo" lease_renewed_after "$(date -u +%FT%T.%6NZ)"
         use_present_moment
         kubectl -n shop set image deployment/web web=typo
@@ -130,6 +127,9 @@ check_section() {
         said ETCD_RELAXED_PREFIXES
         ;;
     'guide#If the card dies')
+        on pi1 "sudo cmp /etc/debian_version $VOLUME_FILE; sudo stat -c %a:%u $VOLUME_FILE; sudo systemctl start volume-backup"
+        said 640:999
+        fails pi1 'sudo bramble k3s status' 'memory cgroup'
         follow_installer pi1
         kubectl get configmap before-new-card
         ;;
@@ -137,8 +137,8 @@ check_section() {
         on pi1 'sudo systemctl restart k3s'
         kubectl get configmap before-damage
         ;;
-    'recovery#Protect the files in volumes') kubectl get pv shop | grep Retain ;;
-    'recovery#Revert an edit') kubectl -n shop get deployment web -o wide | grep nginx ;;
+    'guide#Keep the volume of a deleted claim') kubectl get pv shop | grep Retain ;;
+    'guide#Revert an edit') kubectl -n shop get deployment web -o wide | grep nginx ;;
     'recovery#Rewind the whole store')
         on pi1 'sudo systemctl restart k3s'
         kubectl get configmap before-moment
@@ -158,7 +158,7 @@ type_command() {
     [[ $1 != ssh\ * ]] || host=laptop
     sed "$adaptation" <<<"$1" | tee "$box/$host/home/pi/line" | sed "s/^/$host\$ /"
     # The transcript omits the ssh line, and the echo of the answers.
-    attempt $host "printf '%s\n' ${answers:-y} | ssh -qtt localhost 'stty cols 100; $shell -eo pipefail line'" | sed -E '1d; /^ +[a-z]\r$/d' ||
+    attempt $host "printf '%s\n' ${answers:-y} | ssh -qtt localhost 'stty cols 100; bash -eo pipefail line'" | sed -E '1d; /^ +[a-z]\r$/d' ||
         fail_with_output "this should succeed: $1"
     reboot_if_asked $host
 }
@@ -210,6 +210,8 @@ run_block() {
     case $1 in
     console) run_console "${@:2}" ;;
     sh)
+        # A here-document spans several lines.
+        [[ $2 != *'<<'* ]] || set -- sh "$(printf '%s\n' "${@:2}")"
         for line in "${@:2}"; do
             type_command "$line"
         done
