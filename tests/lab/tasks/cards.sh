@@ -428,7 +428,7 @@ scenario_one_card_of_three() {
     supply_prerequisites pi3
     install_by_playbook pi3
     check_effort 5 1
-    check_recovered pi3 '^. /etc/bramble-cluster/(revoked.txt: |boards.txt: holds generation)'
+    check_recovered pi3 '^. /etc/bramble-cluster/(revoked.txt: |boards.txt: holds (bramble-cluster|generation) )'
 
     # Only a board's own backups have its own settings and its node's password. Without them, it must not get another board's.
     lose_cards pi2
