@@ -55,6 +55,19 @@ impl Earlier<'_> {
         }
         Ok(None)
     }
+
+    /// The description of the first of the cluster's boards that was a k3s server, or else `current` with a warning for each board
+    /// whose backups are unreadable.
+    fn any_server_or(self, mut current: Description) -> Description {
+        for board in current.service.roster() {
+            match self.find(&board.name, &current) {
+                Ok(Some(server)) => return server,
+                Ok(None) => {}
+                Err(why) => current.warnings.push(why),
+            }
+        }
+        current
+    }
 }
 
 /// Adapts the files that came with a store. `is_same_member` decides whose they are if their records do not.
@@ -62,11 +75,7 @@ pub fn for_this_board(carried: &[Attachment], is_same_member: bool, earlier: Opt
     let mut description = Description::of(carried);
     // The newest state may come from a member without k3s.
     if let (None, Some(earlier)) = (&description.k3s, earlier) {
-        let found = Vec::from_iter(description.service.roster().iter().map(|board| earlier.find(&board.name, &description)));
-        match found.iter().flatten().flatten().next() {
-            Some(server) => description = server.clone(),
-            None => description.warnings.extend(found.into_iter().filter_map(Result::err)),
-        }
+        description = earlier.any_server_or(description);
     }
     let is_here = |board: &Board| is_local(&board.authority(PEER_PORT)) == Ok(true);
     let here = description.service.roster().into_iter().find(is_here).map(|board| board.name);
