@@ -8,6 +8,7 @@ use super::card::{self, BUSY, Cards, Profile};
 use super::kube_client::Load;
 use super::report::Report;
 use super::store::Store;
+use super::targets::{SHARE_WITH_BACKUPS, at_least};
 use crate::support::Server;
 use crate::support::cluster::members::{Address, Cluster};
 use crate::support::load::{Keys, Workload, fill};
@@ -46,7 +47,10 @@ pub fn run() -> Missed {
     report.budget("kB per put, one member", Pair { ours, etcd }, etcd);
     let [ours, etcd] = clusters.map(|cluster| kilobytes_per_put(cluster.server(cluster.leader())));
     report.budget("kB per put, leader of three", Pair { ours, etcd }, etcd);
-    report.finish()
+
+    let mut missed = report.finish();
+    missed.extend(at_least("share of the rate without backups", Some(with / without), SHARE_WITH_BACKUPS));
+    missed
 }
 
 fn after_burst(store: Store, server: Server) -> Server {

@@ -13,6 +13,8 @@ pub const IDLE_GB_PER_DAY: f64 = 0.4;
 pub const IDLE_PAGE_GB_PER_DAY: f64 = 3.2;
 /// Device writes of one member of three under an idle k3s.
 pub const MEMBER_GB_PER_DAY: f64 = 0.3;
+/// The update rate with backups in the steady state, as a share of that without.
+pub const SHARE_WITH_BACKUPS: f64 = 0.95;
 /// The rate of 16 clients of kube-apiserver on the card, as a share of that with the data in memory.
 pub const SHARE_OF_APISERVER_LIMIT: f64 = 0.8;
 /// Their slowest request, as a multiple of that with etcd.
