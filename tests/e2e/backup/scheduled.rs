@@ -122,7 +122,7 @@ fn missing_directory_is_reported_and_not_created() {
     let mount = TempDir::new().unwrap();
     let dir = mount.path().join("backups");
     let server = start(&dir);
-    assert_failing_but_serving(&server, "does not exist: mount its disk");
+    assert_failing_but_serving(&server, "does not exist: mount its disk, or correct the path");
     fs::create_dir(&dir).unwrap();
     wait_until_current(&server);
     assert!(http::get(&server, "/metrics").body.contains("\nbramble_backup_failing 0\n"));

@@ -73,7 +73,7 @@ fn system_backup_and_restore_work_for_a_squashed_root() {
     assert_eq!(board.ok("stat -c %u:%a /mnt/usb/bramble"), "999:700\n");
     board.reinstall();
     board.ok("chown -R 999 /mnt/usb/bramble");
-    board.prints(&format!("{squashed} restore /mnt/usb/bramble/*.db.gz --dry-run"), &["1 key"]);
+    board.prints(&format!("{squashed} restore /mnt/usb/bramble/*.db.gz --dry-run"), &["1 key at"]);
     board.prints(&format!("{squashed} restore /mnt/usb --yes --no-resume"), &["Restored 2 keys"]);
     assert_eq!(board.keys(), "a b");
 }

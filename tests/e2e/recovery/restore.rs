@@ -40,7 +40,7 @@ fn system_restore_never_repeats_a_revision_and_can_be_undone() {
     for before in ["", "", "systemctl stop bramble; rm -r /var/lib/bramble;"] {
         board.ok("bramble put c 1");
         let seen = board.revision();
-        board.prints(&format!("{before} bramble restore a.db --yes"), &["Restored 1 key", "restart kube-apiserver"]);
+        board.prints(&format!("{before} bramble restore a.db --yes"), &["Restored 1 key at", "restart kube-apiserver"]);
         assert_eq!(board.keys(), "a");
         assert!(board.revision() > seen + 1_000_000, "{seen}");
         board.run(&format!("bramble get a --rev={seen}")).failure(1, "compacted");
