@@ -1,9 +1,13 @@
 # shellcheck shell=bash disable=SC2154 # switch.sh sources the files that share these variables
 # Checks that the owner's secrets stay secret. $box/secrets lists them, one per line.
 
-# check_is_encrypted NAME: takes the start of the file on its input. An upload that has only just begun is empty.
+# check_is_encrypted NAME: takes the start of the file on its input. One that is still empty, or unreadable, waits for the next check.
 check_is_encrypted() {
-    [[ $(tr -d '\0') =~ ^(age-encryption.org/v1)?$ ]] || fail "$1 should be encrypted"
+    case $(tr -d '\0') in
+    '') ;;
+    age-encryption.org/v1) echo "$1" >>"$box/checked" ;;
+    *) fail "$1 should be encrypted" ;;
+    esac
 }
 
 # check_new_objects DIRECTORY: those of the bucket that no earlier check has seen.
@@ -15,7 +19,6 @@ check_new_objects() {
             check_new_objects "$path"
         elif ! grep -qsxF "$path" "$box/checked"; then
             check_is_encrypted "$path" < <(curl --noproxy '*' -sf --range 0-20 "$filer$path")
-            echo "$path" >>"$box/checked"
         fi
     done < <(curl --noproxy '*' -sf -H 'Accept: application/json' "$filer$1/?limit=10000" | jq -r '.Entries[]? | "\(.FullPath) \(.FileSize)"')
 }
@@ -24,7 +27,6 @@ check_new_files() {
     local path
     while read -r path; do
         check_is_encrypted "$path" < <(as_root "$1" head -c 21 "$path" </dev/null)
-        echo "$path" >>"$box/checked"
     done < <(as_root "$1" find /mnt -type f | grep -vxFf "$box/checked")
 }
 
