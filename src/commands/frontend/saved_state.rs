@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use bramble_core::backup::{
-    Asker, At, Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, RestoreOptions, Restored, Selection,
-    Source, restore_opened, scratch_dir,
+    At, Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, Requester, RestoreOptions, Restored,
+    Selection, Source, restore_opened, scratch_dir,
 };
 use bramble_core::config::value::Form;
 use bramble_core::config::{Config, lossless};
@@ -30,7 +30,7 @@ pub const HISTORY: Flag =
 pub struct Named {
     pub source: Source,
     pub selection: Selection,
-    pub asker: Asker,
+    pub requester: Requester,
     /// The directory for temporary files.
     scratch: PathBuf,
 }
@@ -38,12 +38,12 @@ pub struct Named {
 impl Named {
     /// Resolves `place`, or else the backups of this board's service.
     pub fn new(place: Option<&str>, selection: Selection, line: &CommandLine) -> Result<Named, Exit> {
-        let (source, asker) = match place {
-            Some(place) => (Source::resolve(place, &variables())?, Asker::default()),
-            None => service_backups(line).map(|(destination, asker)| (Source::Scheduled(destination), asker))?,
+        let (source, requester) = match place {
+            Some(place) => (Source::resolve(place, &variables())?, Requester::default()),
+            None => service_backups(line).map(|(destination, requester)| (Source::Scheduled(destination), requester))?,
         };
         source.check(&selection).map_err(Exit::bad_args)?;
-        Ok(Named { source, selection, asker, scratch: scratch_dir(&lossless::path(place.unwrap_or_default())) })
+        Ok(Named { source, selection, requester, scratch: scratch_dir(&lossless::path(place.unwrap_or_default())) })
     }
 
     /// Reads the argument and the flags of `snapshot COMMAND`.
@@ -70,7 +70,8 @@ impl Named {
 
     /// Opens the state, and prints its warnings and how it was chosen.
     fn open(&self, options: ReadOptions<'_>) -> Result<Backup, Fault> {
-        let (mut backup, lines) = with_progress(|progress| self.source.open(&self.selection, &self.asker, options, progress))?;
+        let (mut backup, lines) =
+            with_progress(|progress| self.source.open(&self.selection, &self.requester, options, progress))?;
         print_warnings(&std::mem::take(&mut backup.warnings));
         for line in lines {
             eprintln_lossy!("{}", escape::text(&line));
@@ -86,7 +87,7 @@ impl Named {
             return restore_opened(&name, &|options| self.open(options), identities, config, options, &|_, _, _| {});
         }
         with_progress(|progress| {
-            let open = |options: ReadOptions<'_>| Ok(self.source.open(&self.selection, &self.asker, options, progress)?.0);
+            let open = |options: ReadOptions<'_>| Ok(self.source.open(&self.selection, &self.requester, options, progress)?.0);
             restore_opened(&name, &open, identities, config, options, progress)
         })
     }
@@ -123,14 +124,14 @@ pub fn print_warnings(warnings: &[String]) {
     }
 }
 
-fn service_backups(line: &CommandLine) -> Result<(Destination, Asker), Exit> {
+fn service_backups(line: &CommandLine) -> Result<(Destination, Requester), Exit> {
     check_target(&given_endpoints(line))?;
     let unknown = |why: &str| Exit::bad_args(format!("cannot find this board's backups ({why}). Name their directory or URL"));
     if !rustix::process::geteuid().is_root() {
         return Err(unknown("that needs sudo"));
     }
     let service = Service::inspect().map_err(|exit| unknown(&exit.to_string()))?;
-    Ok((readable_destination(&service), Asker::of(&service.config, &Ledger::load(&service.config.dirs().member))))
+    Ok((readable_destination(&service), Requester::of(&service.config, &Ledger::load(&service.config.dirs().member))))
 }
 
 /// The variables of this process, of which a URL needs `AWS_*`.

@@ -11,7 +11,7 @@ use super::ledger::Ledger;
 use super::lineage::Origin;
 use super::source::Source;
 use super::staging::Staging;
-use super::timeline::{Asker, At, Selection};
+use super::timeline::{At, Requester, Selection};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
@@ -66,7 +66,7 @@ pub fn restore_scheduled(
 ) -> Result<Restored, Fault> {
     let selection = Selection { at: revision.map(At::Revision), ..Selection::default() };
     let source = Source::Scheduled(Destination::Directory(dir.to_owned()));
-    let open = |options: ReadOptions<'_>| Ok(source.open(&selection, &Asker::default(), options, progress)?.0);
+    let open = |options: ReadOptions<'_>| Ok(source.open(&selection, &Requester::default(), options, progress)?.0);
     restore_opened(&format!("{dir:?}"), &open, &Identities::default(), config, options, progress)
 }
 

@@ -8,7 +8,7 @@ use super::destination::Destination;
 use super::input::{Backup, OpenError, ReadOptions};
 use super::names::{BackupFile, describe_state};
 use super::target::STANDARD_STREAM;
-use super::timeline::{Asker, Opened, Selection, Timeline};
+use super::timeline::{Opened, Requester, Selection, Timeline};
 use crate::config::{Env, lossless};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
@@ -79,7 +79,7 @@ impl Source {
     pub fn open(
         &self,
         selection: &Selection,
-        asker: &Asker,
+        requester: &Requester,
         options: ReadOptions<'_>,
         progress: Progress<'_>,
     ) -> Result<(Backup, Vec<String>), Fault> {
@@ -96,7 +96,7 @@ impl Source {
         if timeline.chains.is_empty() && !timeline.destination.is_remote() {
             return Err(Fault::new("it has no scheduled backups, and is not a readable data directory"));
         }
-        let choice = timeline.choose_or_refuse(selection, asker)?;
+        let choice = timeline.choose_or_refuse(selection, requester)?;
         let Opened { state, damaged } = timeline.open(&choice, options, progress).map_err(OpenError::into_fault)?;
         let problems: Vec<String> = damaged.iter().map(Fault::to_string).collect();
         let (chain, mut state) = state.ok_or_else(|| Fault::new(format!("no backup is usable: {}", problems.join("; "))))?;

@@ -10,7 +10,7 @@ use super::ledger::Ledger;
 use super::names::BackupFile;
 use super::restore::new_cluster;
 use super::roll_forward::roll_forward;
-use super::timeline::{Answer, Asker, Selection, Timeline};
+use super::timeline::{Answer, Requester, Selection, Timeline};
 use super::{Progress, gzip};
 use crate::config::Config;
 use crate::data_dir::DataDir;
@@ -84,7 +84,9 @@ impl StartupBackups for OwnBackups<'_> {
         let name = &self.config.name;
         let timeline = Timeline::list(&self.destination, None, &self.identities).map_err(BackupError::Unavailable)?;
         let unfit = |why| BackupError::Unavailable(Fault::new(format!("in {}, {why}", self.destination)));
-        let choice = match timeline.choose(&Selection { member: Some(name.clone()), ..Selection::default() }, &Asker::default()) {
+        let choice = match timeline
+            .choose(&Selection { member: Some(name.clone()), ..Selection::default() }, &Requester::default())
+        {
             Answer::Chosen(choice) => choice,
             Answer::Ambiguous(options) => {
                 let newest = options[0].end().name;
@@ -92,7 +94,7 @@ impl StartupBackups for OwnBackups<'_> {
             }
             Answer::None(_) => return Err(unfit("there is no backup with this member's name".to_owned())),
         };
-        if let Some(later) = timeline.kinship().last_successor(choice.history) {
+        if let Some(later) = timeline.related_histories().last_successor(choice.history) {
             let newer = later.end().name;
             return Err(unfit(format!(
                 "{newer} continues this member's backups: restore it, or move that history's backups away"

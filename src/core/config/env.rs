@@ -54,7 +54,7 @@ pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -
             notices.push(unrecognized(key, value));
             continue;
         }
-        match setting(found, &name, &usable(found, value), notices) {
+        match setting(found, &name, &replace_invalid_utf8(found, value), notices) {
             Ok(Some(setting)) => {
                 let notice = Notice::info("recognized and used environment variable");
                 notices.push(notice.with("variable-name", key).with("variable-value", redact(key, value)));
@@ -71,7 +71,7 @@ pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -
 ///
 /// Earlier releases replaced them in paths too. A member that created its data directory under such
 /// a name keeps using it, instead of starting empty.
-fn usable(found: Lookup, value: &str) -> String {
+fn replace_invalid_utf8(found: Lookup, value: &str) -> String {
     let lossy = lossless::lossy(value);
     let is_renamed = || !lossless::path(value).exists() && Path::new(&lossy).exists();
     if lossy != value && found.takes_paths() && !is_renamed() { value.to_owned() } else { lossy }

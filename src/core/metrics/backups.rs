@@ -18,7 +18,7 @@ struct Tracked {
     log_revision: Option<i64>,
     /// The last moment at which the log had every change.
     log_current_at: Option<Instant>,
-    /// The last moment at which the log lacked only changes that can wait.
+    /// The last moment at which the log lacked only Leases and Events.
     log_deferred_at: Option<Instant>,
     /// Startup, which stands in for those moments until there is one.
     started: Instant,
@@ -30,7 +30,7 @@ struct Tracked {
 pub(crate) struct LogStatus {
     /// `--backup-log-interval`
     pub interval: Duration,
-    /// Time since the log last had every change that cannot wait, or since startup.
+    /// Time since the log last had all changes except Leases and Events, or since startup.
     pub lag: Duration,
     /// Only Leases and Events were unsent at that time.
     pub is_deferring: bool,
@@ -123,7 +123,9 @@ impl BackupMetrics {
     /// Records the revision that a restore would reach, according to a listing.
     pub fn log_ends_at(&self, revision: i64) {
         if let Some(tracked) = &mut *self.lock() {
-            tracked.log_current_at.take_if(|_| Some(revision) < tracked.log_revision);
+            if Some(revision) < tracked.log_revision {
+                tracked.log_current_at = None;
+            }
             tracked.log_revision = Some(revision);
         }
     }

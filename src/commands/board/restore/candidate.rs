@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_core::backup::{
-    Answer, Asker, At, Attachments, BackupFile, Chain, Contents, Destination, Ledger, MemberState, Selection, Source, Stop,
+    Answer, At, Attachments, BackupFile, Chain, Contents, Destination, Ledger, MemberState, Requester, Selection, Source, Stop,
     Timeline,
 };
 use bramble_core::data_dir::DataDir;
@@ -146,7 +146,7 @@ impl Candidate {
             None => reader.open(destination, name)?,
             Some(_) => {
                 let timeline = timeline.only(name).ok_or_else(|| failure(format!("{location} does not exist")))?;
-                let choice = timeline.choose_or_refuse(&Selection { at, ..Selection::default() }, &Asker::default())?;
+                let choice = timeline.choose_or_refuse(&Selection { at, ..Selection::default() }, &Requester::default())?;
                 reader.replay(&timeline, &choice)?.ok_or_else(|| failure(format!("cannot restore {location}: it is damaged")))?.1
             }
         };
@@ -221,7 +221,7 @@ fn dated(chain: &Chain) -> DatedRevision {
 fn suggest_going_back(histories: Histories<'_>, request: &RestoreArgs) {
     println_lossy!("To bring deleted Kubernetes objects back, run: sudo bramble undo");
     let selection = Selection { at: EXAMPLE_AGE.parse().ok(), ..request.to_selection() };
-    if matches!(histories.timeline.choose(&selection, &histories.asker()), Answer::Chosen(choice) if choice.replays[0].0.piece_count() > 0)
+    if matches!(histories.timeline.choose(&selection, &histories.requester()), Answer::Chosen(choice) if choice.replays[0].0.piece_count() > 0)
     {
         println_escaped!("To rewind the whole store, name a moment, as in: {} --at {EXAMPLE_AGE}", request.command());
     }

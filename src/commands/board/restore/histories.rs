@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bramble_core::backup::{Answer, Asker, BackupFile, Chain, Choice, Ledger, Origin, Timeline};
+use bramble_core::backup::{Answer, BackupFile, Chain, Choice, Ledger, Origin, Requester, Timeline};
 use bramble_core::config::Config;
 
 use super::arguments::RestoreArgs;
@@ -45,7 +45,7 @@ impl Histories<'_> {
             !self.is_continued(option)
                 && store.as_ref().is_some_and(|store| store.has_replaced(option.history.highest_revision()))
         };
-        match self.timeline.choose(&request.to_selection(), &self.asker()) {
+        match self.timeline.choose(&request.to_selection(), &self.requester()) {
             Answer::Chosen(choice) if is_replaced(&choice) => Ok(Found::Store),
             Answer::Chosen(choice) => self.compare(choice, store.as_ref(), request),
             Answer::Ambiguous(options) if options.iter().all(is_replaced) => Ok(Found::Store),
@@ -63,7 +63,7 @@ impl Histories<'_> {
         for file in related_chains(self.timeline, chosen, self.config).into_iter().rev().map(|chain| &chain.full) {
             let request = selecting(file, request);
             if seen.insert((&file.member, file.history()))
-                && let Answer::Chosen(choice) = self.timeline.choose(&request.to_selection(), &Asker::default())
+                && let Answer::Chosen(choice) = self.timeline.choose(&request.to_selection(), &Requester::default())
             {
                 let end = choice.end();
                 let is_older = |state: &Checked| end.revision < state.contents.revision && end.time <= state.time;
@@ -80,11 +80,11 @@ impl Histories<'_> {
     }
 
     /// The board's knowledge. A store that has gone back must not be preferred to the history that it has left.
-    pub fn asker(self) -> Asker {
+    pub fn requester(self) -> Requester {
         let needs_repair =
             !matches!(self.present, Present::Intact(_)) && !matches!(self.ledger.origin(), Origin::Reverted { .. });
         let written = self.ledger.last_among(self.timeline.chains.iter().map(|chain| &chain.full)).cloned();
-        Asker { written, is_damaged: needs_repair, ..Asker::of(self.config, self.ledger) }
+        Requester { written, is_damaged: needs_repair, ..Requester::of(self.config, self.ledger) }
     }
 
     /// Whether the present store wrote the last backup of the history.
@@ -169,7 +169,9 @@ impl Histories<'_> {
 
 /// The chains of this board's cluster, and of the one whose backup is `chosen`, under any name.
 pub fn related_chains<'t>(timeline: &'t Timeline, chosen: Option<&BackupFile>, config: &Config) -> Vec<&'t Chain> {
-    timeline.kinship().related_chains(&|file| is_own(file, config) || chosen.is_some_and(|chosen| chosen.member == file.member))
+    timeline
+        .related_histories()
+        .related_chains(&|file| is_own(file, config) || chosen.is_some_and(|chosen| chosen.member == file.member))
 }
 
 /// Whether a member of this board's cluster wrote `file`.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bramble_core::backup::{self, Answer, At, Course, Selection, Timeline};
+use bramble_core::backup::{self, Ancestry, Answer, At, Selection, Timeline};
 use bramble_core::host::system_time;
 
 use super::super::View;
@@ -32,23 +32,24 @@ impl Backups {
     }
 
     /// The chains of all members of the running cluster.
-    pub fn course(&self) -> Result<Course<'_>, Exit> {
+    pub fn ancestry(&self) -> Result<Ancestry<'_>, Exit> {
         let Backups { named, timeline, .. } = self;
         let now = Selection { at: Some(At::Time(system_time() + Duration::from_secs(2))), ..named.selection.clone() };
-        let running =
-            timeline.choose_or_refuse(&named.selection, &named.asker).or_else(|_| timeline.choose_or_refuse(&now, &named.asker));
+        let running = timeline
+            .choose_or_refuse(&named.selection, &named.requester)
+            .or_else(|_| timeline.choose_or_refuse(&now, &named.requester));
         // Without the key, the headers that tell which backups belong together are unreadable too.
         let hint = if self.lacks_identity { "they are encrypted, so add --identity FILE. Without it, " } else { "" };
         let running = running
             .map_err(|fault| Exit::error(format!("cannot read the backups in {}: {hint}{fault}", timeline.destination)))?;
-        Ok(Course::to(&running, &named.selection, &timeline.kinship()))
+        Ok(Ancestry::to(&running, &named.selection, &timeline.related_histories()))
     }
 
-    /// The revision of the last saved state of `course` before `at`, or 0.
-    pub fn revision_before(&self, course: &Course<'_>, at: At) -> i64 {
-        let starts = course.histories.iter().filter_map(|history| {
+    /// The revision of the last saved state of `ancestry` before `at`, or 0.
+    pub fn revision_before(&self, ancestry: &Ancestry<'_>, at: At) -> i64 {
+        let starts = ancestry.histories.iter().filter_map(|history| {
             let then = Selection { member: Some(history.member().to_owned()), history: Some(history.number()), at: Some(at) };
-            if let Answer::Chosen(start) = self.timeline.choose(&then, &self.named.asker) { Some(start) } else { None }
+            if let Answer::Chosen(start) = self.timeline.choose(&then, &self.named.requester) { Some(start) } else { None }
         });
         let Some(start) = starts.max_by_key(|start| start.end().revision) else { return 0 };
         print_warnings(&start.warnings);

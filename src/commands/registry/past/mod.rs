@@ -169,10 +169,10 @@ impl<'v> Past<'v> {
     }
 
     fn add_chains(&mut self, backups: &Backups, since: Option<At>) -> Result<(), Exit> {
-        let course = backups.course()?;
-        let after = since.map_or(0, |since| backups.revision_before(&course, since));
+        let ancestry = backups.ancestry()?;
+        let after = since.map_or(0, |since| backups.revision_before(&ancestry, since));
         let mut has_read_one = false;
-        let chains = Vec::from_iter(course.chains.iter().filter(|chain| chain.highest_revision() >= after));
+        let chains = Vec::from_iter(ancestry.chains.iter().filter(|chain| chain.highest_revision() >= after));
         if let Scope::Objects(_) = self.scope {
             // The chains of other members, and further full backups, mostly repeat the same values.
             let own = || chains.iter().filter(|chain| chain.full.member == chains[0].full.member);

@@ -25,7 +25,7 @@ pub fn open(view: &View, at: At, line: &CommandLine) -> Result<Source, Exit> {
         return Source::of_backup(&named, view.identities()?);
     }
     let backups = Backups::list(view, line)?;
-    let choose = |at| backups.timeline.choose(&Selection { at: Some(at), ..view.selection.clone() }, &backups.named.asker);
+    let choose = |at| backups.timeline.choose(&Selection { at: Some(at), ..view.selection.clone() }, &backups.named.requester);
     if matches!(at, At::Time(_))
         && let Answer::Chosen(saved) = choose(at)
         && let Some(revision) = tolerate(refine(view, &backups, at, &saved), "the key history in the backups")
@@ -79,7 +79,7 @@ fn on_server(view: &View, at: At, line: &CommandLine) -> Result<Option<Source>, 
 
 /// Finds a revision that is closer to `at` than the `saved` state, unless a restore has rewound that state.
 fn refine(view: &View, backups: &Backups, at: At, saved: &Choice<'_>) -> Result<Option<i64>, Exit> {
-    if !backups.course()?.histories.contains(&saved.history) {
+    if !backups.ancestry()?.histories.contains(&saved.history) {
         return Ok(None);
     }
     let mut past = Past::new(view, Scope::DatesUpTo(at));
@@ -114,7 +114,7 @@ fn warn_without_log(saved: &Choice<'_>) {
 
 /// Each full backup also has the key history of its last minutes.
 fn in_next_backup(view: &View, backups: &Backups, revision: i64) -> Result<Option<Source>, Exit> {
-    let later = backups.course()?.chains.into_iter().map(|chain| &chain.full).filter(|full| full.revision > revision);
+    let later = backups.ancestry()?.chains.into_iter().map(|chain| &chain.full).filter(|full| full.revision > revision);
     let Some(next) = later.min_by_key(|full| full.revision) else { return Ok(None) };
     let destination = &backups.timeline.destination;
     let location = destination.locate(&next.name);

@@ -6,8 +6,8 @@ use std::time::SystemTime;
 use super::at::At;
 use super::dates::{Located, USUAL_MISS};
 use super::history::History;
-use super::kinship::{Kinship, are_peers, is_same_cluster, resumes};
-use super::scope::{Asker, Scope, Selection, is_clearly_newer, only, preferring};
+use super::related_histories::{RelatedHistories, are_peers, is_same_cluster, resumes};
+use super::scope::{Requester, Scope, Selection, is_clearly_newer, only, preferring};
 use crate::backup::changes::{Chain, Stop};
 use crate::backup::lineage::Lineage;
 use crate::backup::names::{BackupFile, describe_state, is_far_behind, unix_secs};
@@ -46,9 +46,9 @@ impl Choice<'_> {
 }
 
 /// Chooses among `chains`, which are sorted by member and then oldest first.
-pub fn choose<'t>(chains: &'t [Chain], selection: &Selection, asker: &Asker, now: SystemTime) -> Answer<'t> {
-    let query = Query { kinship: Kinship::of(chains), selection, asker, now };
-    let scope = Scope::of(&query.kinship, selection, asker);
+pub fn choose<'t>(chains: &'t [Chain], selection: &Selection, requester: &Requester, now: SystemTime) -> Answer<'t> {
+    let query = Query { related: RelatedHistories::of(chains), selection, requester, now };
+    let scope = Scope::of(&query.related, selection, requester);
     let mut candidates = query.without_copies(query.candidates(&scope.histories));
     candidates.sort_by_key(|history| (history.member(), Reverse(history.number())));
     let options = Vec::from_iter(candidates.iter().filter_map(|history| query.within(*history, &scope.histories)));
@@ -68,9 +68,9 @@ pub fn choose<'t>(chains: &'t [Chain], selection: &Selection, asker: &Asker, now
 
 /// The inputs of [`choose`].
 struct Query<'q, 't> {
-    kinship: Kinship<'t>,
+    related: RelatedHistories<'t>,
     selection: &'q Selection,
-    asker: &'q Asker,
+    requester: &'q Requester,
     now: SystemTime,
 }
 
@@ -79,13 +79,13 @@ impl<'t> Query<'_, 't> {
     fn candidates(&self, histories: &[History<'t>]) -> Vec<History<'t>> {
         // A successor under another name may be a rehearsal, so it does not displace the store that is still on this board.
         let replaces = |earlier: History<'t>, later: History<'t>| {
-            self.kinship.succeeds(later, earlier) && (self.asker.names(later) || !self.asker.has_written(earlier))
+            self.related.succeeds(later, earlier) && (self.requester.names(later) || !self.requester.has_written(earlier))
         };
         let follows = |earlier: History<'t>, later: History<'t>| later.follows(earlier) || replaces(earlier, later);
         match self.selection.at {
             None => {
                 let current = self.last_of(histories, &replaces);
-                let damaged = current.iter().find(|history| self.asker.is_damaged && self.asker.has_written(**history));
+                let damaged = current.iter().find(|history| self.requester.is_damaged && self.requester.has_written(**history));
                 only(&current, &|history| damaged.is_none_or(|own| *own == history || own.member() != history.member()))
             }
             Some(At::Time(time)) => self.last_of(&only(histories, &|history| self.locate(history, time).had_begun), &follows),
@@ -106,25 +106,25 @@ impl<'t> Query<'_, 't> {
     fn last_of(&self, histories: &[History<'t>], is_step: &dyn Fn(History<'t>, History<'t>) -> bool) -> Vec<History<'t>> {
         preferring(histories, &|history| {
             let is_passed = histories.iter().rev().any(|later| is_step(history, *later));
-            !is_passed && !self.kinship.closure(vec![history], is_step)[1..].iter().any(|later| histories.contains(later))
+            !is_passed && !self.related.closure(vec![history], is_step)[1..].iter().any(|later| histories.contains(later))
         })
     }
 
-    /// Leaves out the copies of the asker's cluster that have run beside its store, on other boards.
+    /// Leaves out the copies of the requester's cluster that have run beside its store, on other boards.
     fn without_copies(&self, candidates: Vec<History<'t>>) -> Vec<History<'t>> {
-        let Some(&own) = candidates.iter().find(|history| self.asker.has_written(**history)) else { return candidates };
+        let Some(&own) = candidates.iter().find(|history| self.requester.has_written(**history)) else { return candidates };
         only(&candidates, &|other| {
-            let is_of_cluster = other == own || self.asker.names(other) || are_peers(own, other);
-            is_of_cluster || self.kinship.succeeds(other, own) || !own.overlaps(other)
+            let is_of_cluster = other == own || self.requester.names(other) || are_peers(own, other);
+            is_of_cluster || self.related.succeeds(other, own) || !own.overlaps(other)
         })
     }
 
     /// Whether all of `candidates`, which are sorted by member, are different members of one Raft cluster.
     fn have_same_writes(&self, candidates: &[History<'t>]) -> bool {
-        let are_configured = |a, b| self.asker.names(a) && self.asker.names(b) && is_same_cluster(a, b) != Some(false);
+        let are_configured = |a, b| self.requester.names(a) && self.requester.names(b) && is_same_cluster(a, b) != Some(false);
         let is_linked = |a, b| candidates.contains(&b) && (are_peers(a, b) || are_configured(a, b));
         candidates.windows(2).all(|pair| pair[0].member() != pair[1].member())
-            && self.kinship.closure(vec![candidates[0]], &is_linked).len() == candidates.len()
+            && self.related.closure(vec![candidates[0]], &is_linked).len() == candidates.len()
     }
 
     /// Chooses among members that have had the same writes. The others' backups stand in for damaged ones.
@@ -136,7 +136,7 @@ impl<'t> Query<'_, 't> {
             let limit = near.map(|end| end.revision).min().unwrap_or(i64::MAX);
             options.retain(|option| option.end().revision <= limit);
         }
-        let is_own = |option: &Choice<'_>| self.asker.name.as_ref().is_some_and(|name| option.history.is_of(name));
+        let is_own = |option: &Choice<'_>| self.requester.name.as_ref().is_some_and(|name| option.history.is_of(name));
         options.sort_by_cached_key(|option| Reverse((option.end().revision, is_own(option))));
         let mut best = options.remove(0);
         best.replays.extend(options.into_iter().flat_map(|option| option.replays));
@@ -150,10 +150,10 @@ impl<'t> Query<'_, 't> {
             return None;
         }
         let chosen = choice.end();
-        let others = only(&self.kinship.family(vec![choice.history]), &|other| {
+        let others = only(&self.related.family(vec![choice.history]), &|other| {
             other.member() != chosen.member && is_clearly_newer(other, choice.history)
         });
-        let ends = others.into_iter().chain(self.kinship.last_successor(choice.history)).map(History::end);
+        let ends = others.into_iter().chain(self.related.last_successor(choice.history)).map(History::end);
         let end = ends.filter(|end| end.revision > chosen.revision).max_by_key(|end| end.revision)?;
         let member = &end.member;
         let state = describe_state(end.revision, end.time);
@@ -164,7 +164,7 @@ impl<'t> Query<'_, 't> {
     }
 
     fn explain_absence(&self, earliest: Option<&History<'t>>) -> String {
-        let all = &self.kinship.all;
+        let all = &self.related.all;
         let is_unknown = |name: &String| !all.is_empty() && !all.iter().any(|history| history.is_of(name));
         match earliest.map(|history| history.oldest()).zip(self.selection.at) {
             Some((first, at)) => {
@@ -180,7 +180,7 @@ impl<'t> Query<'_, 't> {
     }
 
     fn locate(&self, history: History<'t>, time: SystemTime) -> Located {
-        Located::find(history, &self.kinship.predecessors(history), time, self.now)
+        Located::find(history, &self.related.predecessors(history), time, self.now)
     }
 
     /// The wanted state of `history`, unless its backups begin later. `all` are the histories in scope.
@@ -212,7 +212,7 @@ impl<'t> Query<'_, 't> {
     /// A warning if `history` or a later one has a state that is dated before `time`, but is not trusted.
     fn describe_wrong_clock(&self, history: History<'t>, all: &[History<'t>], time: SystemTime) -> Option<String> {
         let later = only(all, &|other| {
-            other.member() == history.member() && other.number() >= history.number() || self.kinship.succeeds(other, history)
+            other.member() == history.member() && other.number() >= history.number() || self.related.succeeds(other, history)
         });
         let (other, state) = later.into_iter().rev().find_map(|other| Some((other, self.locate(other, time).doubtful?)))?;
         let is_only_member = all.iter().all(|history| history.member() == other.member());

@@ -4,9 +4,9 @@
 //! |---|---|
 //! | [`at`] | The moment that the operator names |
 //! | [`history`] | The chains of one store, and whether another store has taken its place |
-//! | [`kinship`] | Which histories belong to one cluster, whatever their members are called |
+//! | [`related_histories`] | Which histories belong to one cluster, whatever their members are called |
 //! | [`scope`] | Which histories a query concerns |
-//! | [`course`] | The chains that lead up to a state |
+//! | [`ancestry`] | The chains that lead up to a state |
 //! | [`dates`] | Find a time in a history whose clock may have jumped |
 //! | [`guess`] | Stand in for a lineage that was not recorded |
 //! | [`choice`] | Answer a query: chosen, ambiguous or none |
@@ -14,22 +14,22 @@
 //!
 //! Only [`read`] does I/O.
 
+mod ancestry;
 mod at;
 mod choice;
-mod course;
 mod dates;
 mod guess;
 mod history;
-mod kinship;
 mod read;
+mod related_histories;
 mod scope;
 #[cfg(test)]
 mod tests;
 
+pub use ancestry::Ancestry;
 pub use at::At;
 pub use choice::{Answer, Choice};
-pub use course::Course;
 pub use dates::Chronology;
 pub use guess::{follows_restore, is_nearly_empty};
 pub use read::{Opened, Timeline, read_headers};
-pub use scope::{Asker, Selection};
+pub use scope::{Requester, Selection};

@@ -7,8 +7,8 @@ use super::at::At;
 use super::choice::{Answer, Choice, choose};
 use super::dates::USUAL_MISS;
 use super::guess::ROUNDING_SECS;
-use super::kinship::Kinship;
-use super::scope::{Asker, Selection};
+use super::related_histories::RelatedHistories;
+use super::scope::{Requester, Selection};
 use crate::backup::Progress;
 use crate::backup::attachments::Attachments;
 use crate::backup::changes::{Chain, Replayed, open_full};
@@ -71,18 +71,18 @@ impl Timeline {
     }
 
     /// The relations between the histories.
-    pub fn kinship(&self) -> Kinship<'_> {
-        Kinship::of(&self.chains)
+    pub fn related_histories(&self) -> RelatedHistories<'_> {
+        RelatedHistories::of(&self.chains)
     }
 
     /// Answers by this machine's clock.
-    pub fn choose(&self, selection: &Selection, asker: &Asker) -> Answer<'_> {
-        choose(&self.chains, selection, asker, host::system_time())
+    pub fn choose(&self, selection: &Selection, requester: &Requester) -> Answer<'_> {
+        choose(&self.chains, selection, requester, host::system_time())
     }
 
     /// Like [`Timeline::choose`], for a caller that cannot ask. The error lists the flags that settle a question.
-    pub fn choose_or_refuse(&self, selection: &Selection, asker: &Asker) -> Result<Choice<'_>, Fault> {
-        let options = match self.choose(selection, asker) {
+    pub fn choose_or_refuse(&self, selection: &Selection, requester: &Requester) -> Result<Choice<'_>, Fault> {
+        let options = match self.choose(selection, requester) {
             Answer::Chosen(choice) => return Ok(choice),
             Answer::None(why) => return Err(Fault::new(why)),
             Answer::Ambiguous(options) => options,

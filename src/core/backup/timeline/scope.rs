@@ -1,10 +1,10 @@
-//! Finds the histories that a query concerns. The asker's name only says where to start looking.
+//! Finds the histories that a query concerns. The requester's name only says where to start looking.
 
 use super::at::At;
 use super::dates::USUAL_MISS;
 use super::guess::{self, ROUNDING_SECS};
 use super::history::History;
-use super::kinship::Kinship;
+use super::related_histories::RelatedHistories;
 use crate::backup::ledger::Ledger;
 use crate::backup::names::{BackupFile, is_far_behind};
 use crate::config::Config;
@@ -19,7 +19,7 @@ pub struct Selection {
 
 /// The knowledge of the board that asks.
 #[derive(Default)]
-pub struct Asker {
+pub struct Requester {
     /// The name of its member.
     pub name: Option<String>,
     /// The names of the other members in its configuration.
@@ -30,11 +30,11 @@ pub struct Asker {
     pub is_damaged: bool,
 }
 
-impl Asker {
+impl Requester {
     /// The board whose member has `config`, and whose store has `ledger`.
-    pub fn of(config: &Config, ledger: &Ledger) -> Asker {
+    pub fn of(config: &Config, ledger: &Ledger) -> Requester {
         let peers = config.initial_cluster.iter().map(|(name, _)| name.clone()).filter(|name| *name != config.name).collect();
-        Asker { name: Some(config.name.clone()), peers, written: ledger.last_file(), is_damaged: false }
+        Requester { name: Some(config.name.clone()), peers, written: ledger.last_file(), is_damaged: false }
     }
 
     /// Whether `history` has the name of the board or of one of its peers.
@@ -56,45 +56,45 @@ pub struct Scope<'t> {
 }
 
 impl<'t> Scope<'t> {
-    pub fn of(kinship: &Kinship<'t>, selection: &Selection, asker: &Asker) -> Scope<'t> {
+    pub fn of(related: &RelatedHistories<'t>, selection: &Selection, requester: &Requester) -> Scope<'t> {
         let mut scope = match &selection.member {
-            Some(name) => Scope { histories: only(&kinship.all, &|history| history.is_of(name)), has_strangers: false },
-            None => Scope::of_cluster(kinship, asker),
+            Some(name) => Scope { histories: only(&related.all, &|history| history.is_of(name)), has_strangers: false },
+            None => Scope::of_cluster(related, requester),
         };
         if let Some(number) = selection.history {
             // Each member numbers its own histories.
             if !scope.has_strangers {
-                scope.histories = preferring(&scope.histories, &|history| asker.names(history));
+                scope.histories = preferring(&scope.histories, &|history| requester.names(history));
             }
             scope.histories.retain(|history| history.number() == number);
         }
         Scope { histories: preferring(&scope.histories, &|history| !history.is_blank()), ..scope }
     }
 
-    fn of_cluster(kinship: &Kinship<'t>, asker: &Asker) -> Scope<'t> {
-        let own = only(&kinship.all, &|history| asker.names(history) || asker.has_written(history));
-        let current = only(&kinship.all, &|history| !history.is_blank() && !kinship.is_superseded(history));
+    fn of_cluster(related: &RelatedHistories<'t>, requester: &Requester) -> Scope<'t> {
+        let own = only(&related.all, &|history| requester.names(history) || requester.has_written(history));
+        let current = only(&related.all, &|history| !history.is_blank() && !related.is_superseded(history));
         if own.is_empty() {
-            let family = kinship
-                .family(only(&kinship.all, &|history| current.first().is_some_and(|first| first.member() == history.member())));
-            return Scope { histories: kinship.all.clone(), has_strangers: current.iter().any(|other| !family.contains(other)) };
+            let family = related
+                .family(only(&related.all, &|history| current.first().is_some_and(|first| first.member() == history.member())));
+            return Scope { histories: related.all.clone(), has_strangers: current.iter().any(|other| !family.contains(other)) };
         }
         // A store that has backups here knows its cluster, whereas a new card may have any name.
-        let is_new_card = !own.iter().any(|history| asker.has_written(*history));
+        let is_new_card = !own.iter().any(|history| requester.has_written(*history));
         // Every new card boots with the same name, which any of the clusters may have had for a while.
-        let has_former_name = is_new_card && own.iter().all(|history| kinship.is_superseded(*history));
-        let family = kinship.family(own);
+        let has_former_name = is_new_card && own.iter().all(|history| related.is_superseded(*history));
+        let family = related.family(own);
         let used = only(&family, &|history| !history.is_blank());
         let may_be_predecessor = |other: History<'t>, own: History<'t>| {
-            let has_run_beside = kinship.all.iter().any(|any| any.member() == other.member() && any.overlaps(own));
+            let has_run_beside = related.all.iter().any(|any| any.member() == other.member() && any.overlaps(own));
             !has_run_beside && guess::may_be_predecessor(other.0, own.0)
         };
         let is_rival = |other: History<'t>| {
-            let is_newest = is_new_card && used.iter().all(|own| kinship.is_superseded(*own) || is_clearly_newer(other, *own));
+            let is_newest = is_new_card && used.iter().all(|own| related.is_superseded(*own) || is_clearly_newer(other, *own));
             has_former_name || is_newest || used.iter().all(|own| may_be_predecessor(other, *own))
         };
         let has_strangers = current.iter().any(|other| !family.contains(other) && is_rival(*other));
-        Scope { histories: only(&kinship.all, &|history| has_strangers || family.contains(&history)), has_strangers }
+        Scope { histories: only(&related.all, &|history| has_strangers || family.contains(&history)), has_strangers }
     }
 }
 

@@ -260,7 +260,7 @@ impl Handle {
             is_disk_stalled: self.disk_stall().is_some(),
             is_disk_full: self.shared.admission.was_disk_full(),
             can_send_state: self.shared.repairs.record().unrepaired().is_none(),
-            asker_silence_ms: None,
+            requester_silence_ms: None,
             applies_cleanup: true,
             is_unavailable: !self.can_stand_in(),
             cannot_dial_leader: self.cannot_dial_leader(),
@@ -276,7 +276,7 @@ impl Handle {
     /// Stops this member if `answer` shows that the peers reach another process under its id: that id has answered since this
     /// process started, `uptime` ago, but this process has never been asked.
     pub(in crate::server) fn check_is_not_a_clone(&self, answer: &HealthAnswer, uptime: Duration) {
-        let has_answered = answer.asker_silence_ms.is_some_and(|ms| Duration::from_millis(ms) + MAX_ANSWER_DELAY < uptime);
+        let has_answered = answer.requester_silence_ms.is_some_and(|ms| Duration::from_millis(ms) + MAX_ANSWER_DELAY < uptime);
         if has_answered && !self.shared.health.members.was_asked() {
             self.shared.inbox.push(Input::Fail(verdict::fault(Verdict::Clone)));
         }

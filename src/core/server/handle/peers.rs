@@ -46,8 +46,8 @@ impl Handle {
         }
         if request == HEALTH_QUESTION && from.0 != 0 {
             let silence = self.shared.health.members.on_question(from, self.shared.host.clock.now());
-            let asker_silence_ms = silence.and_then(|silence| silence.as_millis().try_into().ok());
-            return HealthAnswer { asker_silence_ms, ..self.health_answer() }.encode_to_vec().into();
+            let requester_silence_ms = silence.and_then(|silence| silence.as_millis().try_into().ok());
+            return HealthAnswer { requester_silence_ms, ..self.health_answer() }.encode_to_vec().into();
         }
         if let Some(request) =
             RepairRequest::decode(&request[..]).ok().filter(|request| from.0 != 0 && *request != RepairRequest::default())

@@ -39,9 +39,9 @@ pub(crate) struct HealthAnswer {
     /// The responder supports state transfers, and knows of no corruption in its store.
     #[prost(bool, tag = "105")]
     pub can_send_state: bool,
-    /// The milliseconds since the asker's id last answered the responder's own question, if it ever has.
+    /// The milliseconds since the requester's id last answered the responder's own question, if it ever has.
     #[prost(uint64, optional, tag = "106")]
-    pub asker_silence_ms: Option<u64>,
+    pub requester_silence_ms: Option<u64>,
     /// The responder knows the log entry that bypasses the NOSPACE alarm.
     #[prost(bool, tag = "107")]
     pub applies_cleanup: bool,
@@ -277,7 +277,7 @@ mod tests {
             is_disk_stalled: true,
             is_disk_full: true,
             can_send_state: true,
-            asker_silence_ms: Some(0),
+            requester_silence_ms: Some(0),
             applies_cleanup: true,
             defrag: DefragPhase::Running.into(),
             protection: Some(Protection {

@@ -5,7 +5,7 @@ mod names;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::choice::choose;
-use super::{Answer, Asker, At, Selection};
+use super::{Answer, At, Requester, Selection};
 use crate::backup::changes::{Chain, Piece};
 use crate::backup::ledger::{Ledger, Mark, Written};
 use crate::backup::lineage::{Fingerprint, Origin};
@@ -247,7 +247,8 @@ impl World {
             }
             // A store in RAM restores itself.
             11 => {
-                let Answer::Chosen(choice) = choose(&self.chains, &Selection::default(), &Asker::default(), self.date()) else {
+                let Answer::Chosen(choice) = choose(&self.chains, &Selection::default(), &Requester::default(), self.date())
+                else {
                     return;
                 };
                 let mut card = self.restored(choice.end().revision);
@@ -273,7 +274,7 @@ impl World {
             |(member, name)| match choose(
                 &self.chains,
                 &Selection { member, history: None, at },
-                &Asker { name, ..Asker::default() },
+                &Requester { name, ..Requester::default() },
                 time(self.now),
             ) {
                 Answer::Chosen(choice) => (vec![choice.end()], false),
@@ -352,8 +353,8 @@ fn guessed(backups: &[(&str, u64, u64, i64, u64)]) -> String {
         Chain::of(BackupFile { bytes, ..BackupFile::new(member, sequence, time(START + day * 24 * HOUR), revision, false) })
     };
     let chains = Vec::from_iter(backups.iter().map(chain));
-    let asker = Asker { name: Some("pi1".into()), peers: vec!["pi2".into()], ..Asker::default() };
-    match choose(&chains, &Selection::default(), &asker, time(START)) {
+    let requester = Requester { name: Some("pi1".into()), peers: vec!["pi2".into()], ..Requester::default() };
+    match choose(&chains, &Selection::default(), &requester, time(START)) {
         Answer::Chosen(choice) => format!("{}-{}", choice.end().member, choice.end().sequence),
         Answer::Ambiguous(_) => "question".into(),
         Answer::None(_) => "none".into(),
@@ -397,7 +398,7 @@ fn rehearsed_restore_replaces_no_history_that_goes_on() {
     world.back_up();
     assert!(!world.ask(None).1);
     world.chains[0].pieces.extend(Piece::parse(&Piece::name(1, time(world.now), 3, Mark { row: 0, tables: 0 }, false), 1));
-    assert!(matches!(choose(&world.chains, &Selection::default(), &Asker::default(), world.date()), Answer::Ambiguous(_)));
+    assert!(matches!(choose(&world.chains, &Selection::default(), &Requester::default(), world.date()), Answer::Ambiguous(_)));
 }
 
 #[test]

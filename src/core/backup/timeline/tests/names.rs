@@ -2,18 +2,18 @@
 
 use super::*;
 use crate::backup::lineage::Lineage;
-use crate::backup::timeline::Course;
-use crate::backup::timeline::kinship::Kinship;
+use crate::backup::timeline::Ancestry;
+use crate::backup::timeline::related_histories::RelatedHistories;
 
 const NAMES: [&str; 3] = ["pi", "pi2", "raspberrypi"];
 
-fn new_card(name: &str) -> Asker {
-    Asker { name: Some(name.to_owned()), ..Asker::default() }
+fn new_card(name: &str) -> Requester {
+    Requester { name: Some(name.to_owned()), ..Requester::default() }
 }
 
 /// The member and the revision of the newest state, or `None` for a question.
-fn newest(chains: &[Chain], asker: &Asker) -> Option<(String, i64)> {
-    match choose(chains, &Selection::default(), asker, time(START)) {
+fn newest(chains: &[Chain], requester: &Requester) -> Option<(String, i64)> {
+    match choose(chains, &Selection::default(), requester, time(START)) {
         Answer::Chosen(choice) => Some((choice.end().member, choice.end().revision)),
         Answer::Ambiguous(_) => None,
         Answer::None(why) => panic!("{why}"),
@@ -39,8 +39,8 @@ impl World {
         Some((self.name.to_owned(), self.card.revision))
     }
 
-    fn asker(&self) -> Asker {
-        Asker { written: self.card.ledger.last_file(), ..new_card(self.name) }
+    fn requester(&self) -> Requester {
+        Requester { written: self.card.ledger.last_file(), ..new_card(self.name) }
     }
 
     /// Continues with `card` on a board called `name`, whose clock is right.
@@ -58,14 +58,18 @@ impl World {
     }
 
     /// Every saved revision can be chosen, and is read by `registry deleted`.
-    fn check_course(&self) {
-        let Answer::Chosen(choice) = choose(&self.chains, &Selection::default(), &self.asker(), time(self.now)) else { panic!() };
-        let course = Course::to(&choice, &Selection::default(), &Kinship::of(&self.chains));
+    fn check_ancestry(&self) {
+        let Answer::Chosen(choice) = choose(&self.chains, &Selection::default(), &self.requester(), time(self.now)) else {
+            panic!()
+        };
+        let ancestry = Ancestry::to(&choice, &Selection::default(), &RelatedHistories::of(&self.chains));
         let saved = &self.saved[self.random.below(self.saved.len() as u64) as usize];
         if self.is_kept(saved) {
-            assert!(course.chains.iter().any(|chain| (chain.full.revision..=chain.highest_revision()).contains(&saved.revision)));
+            assert!(
+                ancestry.chains.iter().any(|chain| (chain.full.revision..=chain.highest_revision()).contains(&saved.revision))
+            );
             let selection = Selection { at: Some(At::Revision(saved.revision)), ..Selection::default() };
-            let answer = choose(&self.chains, &selection, &self.asker(), time(self.now));
+            let answer = choose(&self.chains, &selection, &self.requester(), time(self.now));
             assert!(matches!(answer, Answer::Chosen(choice) if choice.end().revision == saved.revision));
         }
     }
@@ -101,7 +105,7 @@ fn renames_restores_and_conversions_continue_one_timeline() {
             }
             world.work(60);
             world.check_newest();
-            world.check_course();
+            world.check_ancestry();
             let moment = &world.saved[world.random.below(world.saved.len() as u64) as usize];
             let (states, is_question) = world.ask(Some(At::Time(time(moment.time + 3))));
             assert!(!is_question && states.iter().all(|state| state.revision <= moment.revision));
@@ -128,10 +132,10 @@ fn members_with_gaps_yield_the_clusters_newest_state() {
             world.peers = NAMES.into_iter().filter(|name| *name != NAMES[member]).map(str::to_owned).collect();
             world.run(NAMES[member], Card { ledger, ..world.card.clone() });
             ledgers[member] = world.card.ledger.clone();
-            world.check_course();
-            for asker in ["pi", "pi2", "raspberrypi", "other"].map(new_card) {
-                assert_eq!(newest(&world.chains, &asker), world.state());
-                let released = newest(&as_released(&world.chains), &asker);
+            world.check_ancestry();
+            for requester in ["pi", "pi2", "raspberrypi", "other"].map(new_card) {
+                assert_eq!(newest(&world.chains, &requester), world.state());
+                let released = newest(&as_released(&world.chains), &requester);
                 assert!(released == world.state() || released.is_none() && world.kubernetes.is_none());
             }
         }
@@ -148,7 +152,7 @@ fn new_card_takes_a_peers_slightly_newer_backups() {
     world.card = Card { revision: own + 5, ledger: Ledger::default(), line: 0 };
     world.back_up();
     assert_eq!(newest(&world.chains, &new_card("pi")), world.state());
-    assert_eq!(newest(&world.chains, &Asker { peers: vec!["pi2".into()], ..new_card("pi") }), world.state());
+    assert_eq!(newest(&world.chains, &Requester { peers: vec!["pi2".into()], ..new_card("pi") }), world.state());
 }
 
 #[test]
@@ -174,7 +178,7 @@ fn stranger_is_never_chosen_and_a_newer_one_is_a_question_on_a_new_card() {
         assert_eq!(newest(&both(&stranger), &new_card("raspberrypi")), None);
         stranger.run("shop", stranger.restored(stranger.card.revision));
         assert_eq!(newest(&both(&stranger), &new_card("pi")), None);
-        assert_eq!(newest(&both(&stranger), &world.asker()), world.state());
+        assert_eq!(newest(&both(&stranger), &world.requester()), world.state());
     }
 }
 
@@ -207,7 +211,7 @@ fn copy_under_another_name_does_not_replace_its_original() {
         world.run("spare", copy(&world));
         world.run("pi", original);
         assert_eq!(newest(&world.chains, &new_card("pi")), None);
-        assert_eq!(newest(&world.chains, &world.asker()), world.state());
+        assert_eq!(newest(&world.chains, &world.requester()), world.state());
     }
 }
 

@@ -11,20 +11,20 @@ use crate::backup::lineage::{Handover, Origin};
 use crate::backup::names::BackupFile;
 
 /// The histories in a destination.
-pub struct Kinship<'t> {
+pub struct RelatedHistories<'t> {
     /// By member, and then oldest first.
     pub(super) all: Vec<History<'t>>,
     /// Each history with one whose place it has taken.
     successions: Vec<(History<'t>, History<'t>)>,
 }
 
-impl<'t> Kinship<'t> {
+impl<'t> RelatedHistories<'t> {
     /// `chains` are sorted by member, and then oldest first.
-    pub fn of(chains: &'t [Chain]) -> Kinship<'t> {
+    pub fn of(chains: &'t [Chain]) -> RelatedHistories<'t> {
         let all = History::all(chains);
         let pairs = all.iter().flat_map(|later| all.iter().map(|earlier| (*later, *earlier)));
         let successions = pairs.filter(|&(later, earlier)| later != earlier && takes_over(later, earlier, &all)).collect();
-        Kinship { all, successions }
+        RelatedHistories { all, successions }
     }
 
     /// The chains of the clusters to which the backups that match `is_known` belong.
@@ -136,7 +136,7 @@ pub fn is_restored_from_end(later: History<'_>, earlier: History<'_>) -> bool {
     matches!(later.origin(), Some(Origin::Restored { from, .. }) if *from == earlier.highest_revision())
 }
 
-/// Decides [`Kinship::succeeds`].
+/// Decides [`RelatedHistories::succeeds`].
 fn takes_over(later: History<'_>, earlier: History<'_>, all: &[History<'_>]) -> bool {
     if later.replaces(earlier) && !has_borrowed_name(later, earlier, all) || resumes(later, earlier) {
         return true;

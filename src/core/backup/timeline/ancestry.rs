@@ -2,32 +2,32 @@
 
 use super::choice::Choice;
 use super::history::History;
-use super::kinship::{Kinship, is_restored_from_end, resumes};
+use super::related_histories::{RelatedHistories, is_restored_from_end, resumes};
 use super::scope::{Selection, only};
 use crate::backup::changes::Chain;
 
 /// One series of writes. It leaves out a history that a restore has rewound.
-pub struct Course<'t> {
+pub struct Ancestry<'t> {
     pub histories: Vec<History<'t>>,
     /// Those of the chosen history come first. The others may repeat their writes. Never empty.
     pub chains: Vec<&'t Chain>,
 }
 
-impl<'t> Course<'t> {
-    /// The course that ends with `choice`, as far as `selection` admits its histories.
-    pub fn to(choice: &Choice<'t>, selection: &Selection, kinship: &Kinship<'t>) -> Course<'t> {
+impl<'t> Ancestry<'t> {
+    /// The ancestry that ends with `choice`, as far as `selection` admits its histories.
+    pub fn to(choice: &Choice<'t>, selection: &Selection, related: &RelatedHistories<'t>) -> Ancestry<'t> {
         let is_selected = |history: History<'t>| {
             selection.history.is_none() && selection.member.as_ref().is_none_or(|name| history.is_of(name))
         };
         let has_all_writes = |later: History<'t>, earlier| {
-            kinship.succeeds(later, earlier) && (resumes(later, earlier) || is_restored_from_end(later, earlier))
+            related.succeeds(later, earlier) && (resumes(later, earlier) || is_restored_from_end(later, earlier))
         };
         let mut members = vec![choice.history];
-        members.extend(only(&kinship.all, &|peer| {
+        members.extend(only(&related.all, &|peer| {
             peer != choice.history && choice.replays.iter().any(|(chain, _)| chain.full.is_in_history_of(peer.oldest()))
         }));
-        let histories = kinship.closure(members, &|later, earlier| is_selected(earlier) && has_all_writes(later, earlier));
+        let histories = related.closure(members, &|later, earlier| is_selected(earlier) && has_all_writes(later, earlier));
         let chains = histories.iter().flat_map(|history| history.0).collect();
-        Course { histories, chains }
+        Ancestry { histories, chains }
     }
 }
