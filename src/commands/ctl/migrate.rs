@@ -7,6 +7,7 @@ use bramble_core::config::lossless;
 use bramble_core::config::server_config::server_config;
 use bramble_core::go::format_bytes;
 use bramble_core::migrate::{History, Options, Outcome, Report, migrate_with};
+use bramble_core::plural::counted;
 
 use super::Exit;
 use crate::frontend::flags::CommandLine;
@@ -121,9 +122,9 @@ fn print_source(Report { path, source, .. }: &Report) {
     println_escaped!("Source: {} {path:?}", source.description);
     let history = if source.compacted < 0 { "never compacted".to_owned() } else { format!("compacted at {}", source.compacted) };
     println_escaped!(
-        "Contents: {} keys and {} leases at revision {}, {history}; about {}",
-        source.keys,
-        source.leases,
+        "Contents: {} and {} at revision {}, {history}; about {}",
+        counted(source.keys, "key"),
+        counted(source.leases, "lease"),
         source.revision,
         format_bytes(source.store_bytes)
     );
@@ -139,7 +140,9 @@ fn print_outcome(outcome: &Outcome, data_dir: &Path) {
         }
         Outcome::AlreadyMigrated => println_escaped!("Already migrated into {data_dir:?}. Nothing was written"),
         Outcome::Migrated { identity, revision, keys, leases } => {
-            println_escaped!("Migrated {keys} keys and {leases} leases at revision {revision} into {data_dir:?}, as {identity}");
+            let keys = counted(keys, "key");
+            let leases = counted(leases, "lease");
+            println_escaped!("Migrated {keys} and {leases} at revision {revision} into {data_dir:?}, as {identity}");
             println_escaped!("Verified against the source, which is unchanged");
         }
     }

@@ -7,6 +7,7 @@ use bramble_core::backup::{self, SnapshotWriter, Target};
 use bramble_core::config::lossless;
 use bramble_core::ext::FaultExt as _;
 use bramble_core::pending_file::{PendingFile, parent};
+use bramble_core::plural::counted;
 use bramble_core::server::offline::{Salvage, Verified};
 
 use super::Exit;
@@ -73,7 +74,12 @@ fn report(verified: &Verified) {
     let Verified { identity, stats, view, checkpoint_index, last_index, notes, .. } = verified;
     println_escaped!("The data directory of {identity} is intact");
     println_escaped!("Log: checkpoint at index {checkpoint_index}, WAL up to index {last_index}");
-    println_escaped!("Store: {} keys and {} leases at revision {}", stats.keys, view.leases.len(), stats.current);
+    println_escaped!(
+        "Store: {} and {} at revision {}",
+        counted(stats.keys, "key"),
+        counted(view.leases.len(), "lease"),
+        stats.current
+    );
     print_lines("Note: ", notes);
 }
 
@@ -96,7 +102,7 @@ fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
     // Even a member that would start may have lost writes.
     let Salvage { stats, view, losses, has_peers } = member.salvage(args.allow_gaps)?;
     with_progress(|progress| backup::save(view, file, progress))?;
-    println_escaped!("Salvaged {} keys at revision {}", stats.keys, stats.current);
+    println_escaped!("Salvaged {} at revision {}", counted(stats.keys, "key"), stats.current);
     if losses.is_empty() {
         println_escaped!("Lost: nothing");
     }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bramble_core::pb::mvccpb::KeyValue;
+use bramble_core::plural::counted;
 use serde_json::{Value, json};
 
 use super::args::Export;
@@ -120,7 +121,8 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
         }
     }
     eprintln_lossy!(
-        "Exported {count} objects, and left out {} that controllers recreate or that had finished.",
+        "Exported {}, and left out {} that controllers recreate or that had finished.",
+        counted(count, "object"),
         inventory.left_out
     );
     exporter.print_advice(&inventory.others)?;
@@ -253,7 +255,8 @@ impl Inventory {
         match self.problems.len() {
             0 => Ok(()),
             count => Err(Exit::error(format!(
-                "the export lacks {count} objects. Encrypted ones need --show-secrets beside an API server, or `bramble undo`"
+                "the export lacks {}. Encrypted ones need --show-secrets beside an API server, or `bramble undo`",
+                counted(count, "object")
             ))),
         }
     }

@@ -11,6 +11,7 @@ use crate::error::Fault;
 use crate::lease::{LeaseRecord, MAX_TTL_SECS};
 use crate::mvcc::{Revision, RowFields, encode_row};
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
+use crate::plural::counted;
 use crate::server::offline::{CheckpointBuilder, InitialState};
 use crate::server::{Alarms, Member, Membership, Tables};
 
@@ -52,8 +53,7 @@ pub fn import_member(
     let leases = read_leases(database)?;
     let rows = copy_rows(database, &leases, checkpoint, progress)?;
     if rows.detached > 0 {
-        warnings
-            .push(format!("{} keys refer to leases that the snapshot lacks; they are restored without a lease", rows.detached));
+        warnings.push(format!("restoring {} without a lease, which the snapshot lacks", counted(rows.detached, "key")));
     }
     // Loading the checkpoint completes a compaction that etcd had only scheduled.
     let compacted = schema::compacted(database)?;

@@ -138,7 +138,7 @@ fn alarms_and_missing_leases_do_not_block_the_restored_member() {
     let drop_lease = |buckets: &mut Buckets| drop(buckets.get_mut(&b"lease"[..]).unwrap().remove(&7_i64.to_be_bytes()[..]));
     let mut server = Server::builder().prepare();
     let warnings = Snapshot::of(&source).rewritten(4096, drop_lease).restore_with(&under_test(), &server, &[]).stderr;
-    assert!(warnings.contains("NOSPACE alarm") && warnings.contains("1 keys refer to leases"), "{warnings}");
+    assert!(warnings.contains("NOSPACE alarm") && warnings.contains("1 key without a lease"), "{warnings}");
     server.restart();
     server.client().call(&put("writable", "yes"));
     assert_eq!(["leased", "negative"].map(|name| server.client().call(&key(name)).kvs[0].lease), [0, -3]);

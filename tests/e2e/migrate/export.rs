@@ -69,7 +69,7 @@ fn export_has_the_current_rows_and_the_revision() {
         "(14, 'compact_rev_key', 1, 0, 0, 14, 0, X'', NULL);",
     ];
     assert_eq!(rows, expected);
-    assert!(output.stderr.contains("1 keys get a newer revision") && output.stderr.contains("6 keys at revision 14"));
+    assert!(output.stderr.contains("1 key will get a newer revision") && output.stderr.contains("6 keys at revision 14"));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use bramble_core::config::value::Form;
 use bramble_core::config::{Config, lossless};
 use bramble_core::escape;
 use bramble_core::migrate::KineExport;
+use bramble_core::plural::counted;
 
 use super::Exit;
 use crate::frontend::flags::{CommandLine, Flag, flag, switch};
@@ -105,7 +106,7 @@ pub fn export(line: &CommandLine) -> Result<(), Exit> {
     // Progress would garble the output on a terminal.
     export.write_sql(&mut BufWriter::new(io::stdout().lock()), &|_, _, _| {})?;
     print_warnings(&export.warnings());
-    eprintln_lossy!("Exported {} keys at revision {}", export.keys(), export.last_id());
+    eprintln_lossy!("Exported {} at revision {}", counted(export.keys(), "key"), export.last_id());
     Ok(())
 }
 
@@ -125,8 +126,8 @@ pub fn restore(line: &CommandLine) -> Result<(), Exit> {
     let restored = named.restore(&identities, &config, options)?;
     print_warnings(&restored.warnings);
     eprintln_lossy!(
-        "Restored {} keys at revision {} into {:?}, as {}",
-        restored.keys,
+        "Restored {} at revision {} into {:?}, as {}",
+        counted(restored.keys, "key"),
         restored.revision,
         config.data_dir,
         escape::text(&restored.identity.to_string())

@@ -15,6 +15,7 @@ use crate::error::Fault;
 use crate::host::crc32c::{crc32c, crc32c_append};
 use crate::migrate::sqlite::Database;
 use crate::mvcc::RowFields;
+use crate::plural::counted;
 
 /// `.bail` keeps the rows out of a database that already has the table. kine creates its indexes at every start.
 const PROLOGUE: &str = ".bail on\nBEGIN;\nCREATE TABLE kine (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, created INTEGER, \
@@ -63,8 +64,12 @@ impl<'a> KineExport<'a> {
 
     /// One sentence for each way in which the result differs from the snapshot's current state.
     pub fn warnings(&self) -> Vec<String> {
-        let renumbered = (self.renumbered > 0)
-            .then(|| format!("{} keys get a newer revision, because kine cannot store several keys under one", self.renumbered));
+        let renumbered = (self.renumbered > 0).then(|| {
+            format!(
+                "{} will get a newer revision, because kine cannot store several keys under one",
+                counted(self.renumbered, "key")
+            )
+        });
         self.backup.warnings.iter().cloned().chain(renumbered).collect()
     }
 

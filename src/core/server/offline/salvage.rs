@@ -20,6 +20,7 @@ use crate::backend::{Backend, Commit, DamagedFile, Proof};
 use crate::error::{Fault, Remedy};
 use crate::lease::LeaseRecord;
 use crate::mvcc::Stats;
+use crate::plural::counted;
 use crate::raft::LogId;
 use crate::server::state::{LoadedState, StateView};
 use crate::server::storage::checkpoint::Stored;
@@ -210,7 +211,7 @@ fn load_recreating_leases(base: Arc<Backend>, stored: &Stored, losses: &mut Vec<
     }
     let missing: BTreeSet<_> = loaded.missing_leases.iter().copied().collect();
     drop(loaded);
-    losses.push(format!("the TTLs of {} leases, which are recreated with {RECREATED_LEASE_SECS} seconds", missing.len()));
+    losses.push(format!("the TTL of {}, recreated with {RECREATED_LEASE_SECS} seconds", counted(missing.len(), "lease")));
     let recreated = missing.into_iter().map(|id| LeaseRecord { id, ttl_secs: RECREATED_LEASE_SECS, remaining_secs: None });
     load(stored.leases.iter().cloned().chain(recreated).collect())
 }

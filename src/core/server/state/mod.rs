@@ -21,6 +21,7 @@ use crate::backend::Backend;
 use crate::error::Fault;
 use crate::lease::{self, LeaseId, LeaseRecord, Lessor};
 use crate::mvcc::{HashKv, Store, StoreResult, StoreSnapshot};
+use crate::plural::counted;
 use crate::raft::LogId;
 use alarm::Alarms;
 use auth::LiveAuth;
@@ -95,7 +96,7 @@ impl LoadedState {
     pub fn check_leases(self) -> Result<LoadedState, Fault> {
         let orphans = self.missing_leases.len();
         if orphans > 0 {
-            return Err(Fault::corrupt(format!("the checkpoint is corrupt: {orphans} keys refer to missing leases")));
+            return Err(Fault::corrupt(format!("the checkpoint is corrupt: it lacks the lease of {}", counted(orphans, "key"))));
         }
         Ok(self)
     }

@@ -108,7 +108,7 @@ fn invalid_checkpoint_is_rejected() {
     type Change = fn(&mut Writer<'_>) -> Result<(), WriteError>;
     let changes: [(Change, &str); 4] = [
         (|writer| writer.clear(Table::Member), "it has no members"),
-        (|writer| writer.clear(Table::Lease), "1 keys refer to missing leases"),
+        (|writer| writer.clear(Table::Lease), "lacks the lease of 1 key"),
         (|writer| writer.put(Table::Meta, b"format", &2_u64.to_be_bytes()), "its auth state does not match its format"),
         (
             |writer| writer.put(Table::Meta, b"format", &3_u64.to_be_bytes()),

@@ -78,7 +78,7 @@ fn deleted_namespace_is_found_and_exported_after_a_compaction() {
     registry("export").failure(128, "needs -n");
     server.client().call(&put("/registry/secrets/shop/b", "k8s:enc:aescbc:v1:key:0123"));
     put_and_wait(&server, "encrypted");
-    registry("export -n shop").failure(1, "the export lacks 1 objects");
+    registry("export -n shop").failure(1, "the export lacks 1 object.");
 }
 
 #[test]

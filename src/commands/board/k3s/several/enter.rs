@@ -11,6 +11,7 @@ use bramble_core::ext::ConfigExt as _;
 use bramble_core::host::crc32c::crc32c;
 use bramble_core::migrate::{EtcdMember, History};
 use bramble_core::net::local::is_local;
+use bramble_core::plural::counted;
 
 use super::inspect::{lock_held_etcd, propose};
 use crate::board::cluster::member::install;
@@ -129,7 +130,7 @@ pub fn convert(record: &mut Handover) -> Result<()> {
     if convert(scratch.save(&member)?, &service.restore_config())? != (revision, keys) {
         return Err(failure("the new store differs from etcd's data"));
     }
-    println_escaped!("Converted {keys} keys at revision {revision}, and compared them with the original.");
+    println_escaped!("Converted {} at revision {revision}, and compared them with the original.", counted(keys, "key"));
     record.converted = Some(revision);
     record.enter(Stage::Converted)
 }

@@ -9,6 +9,7 @@ use bramble_core::config::Config;
 use bramble_core::data_dir::DataDir;
 use bramble_core::ext::ConfigExt as _;
 use bramble_core::migrate::{self, EtcdMember, History, Options, Outcome};
+use bramble_core::plural::counted;
 
 use super::facts::Node;
 use super::inherit::Wishes;
@@ -77,7 +78,8 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
 fn ask(node: &Node) -> Result<Choice> {
     let Summary { keys, revision, .. } = node.store.clone().unwrap_or_default();
     println_escaped!(
-        "Bramble's store holds a cluster that k3s does not use: {keys} keys at revision {revision}. No data is deleted."
+        "Bramble's store holds a cluster that k3s does not use: {} at revision {revision}. No data is deleted.",
+        counted(keys, "key")
     );
     println_lossy!("a) Continue that cluster (--continue)");
     match &node.facts.datastore {
@@ -185,7 +187,7 @@ fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -
     journal.copy = Some(cluster_id);
     journal.save()?;
     let (revision, keys) = with_steps(|progress| convert(from, history, &config, progress))?;
-    println_escaped!("Converted {keys} keys at revision {revision}, and compared them with the original.");
+    println_escaped!("Converted {} at revision {revision}, and compared them with the original.", counted(keys, "key"));
     journal.source = Some(Source { revision, etcd_member });
     journal.save()
 }

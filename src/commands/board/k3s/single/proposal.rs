@@ -14,6 +14,7 @@ use bramble_core::go::format_bytes;
 use bramble_core::host::volatility;
 use bramble_core::migrate::{self, History};
 use bramble_core::pending_file::parent;
+use bramble_core::plural::counted;
 
 use super::facts::Node;
 use super::inherit::{self, Offer, Wishes};
@@ -349,7 +350,8 @@ impl Proposal {
         }
         if matches!(self.step, Switch::Fresh(_)) {
             let keys = node.store.as_ref().map_or(0, |store| store.keys);
-            self.risks.push(format!("Kubernetes loses the store's {keys} keys. The old store and its backups are kept"));
+            self.risks
+                .push(format!("Kubernetes loses the store's {}. The old store and its backups are kept", counted(keys, "key")));
         } else if let (Switch::Select, Some(obstacle)) = (&self.step, state::token_obstacle(facts.fit())) {
             self.warnings.push(format!("Warning: {obstacle} before you install k3s. Otherwise it will not start."));
         }

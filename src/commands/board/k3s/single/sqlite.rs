@@ -10,6 +10,7 @@ use bramble_core::backup::Backup;
 use bramble_core::error::Fault;
 use bramble_core::migrate::KineExport;
 use bramble_core::pending_file::{parent, sync_dir};
+use bramble_core::plural::counted;
 
 use crate::board::k3s::model::datastore::{is_tombstone, place_tombstone};
 use crate::board::k3s::model::installation::has_open;
@@ -60,7 +61,7 @@ pub fn replace(database: &Path, store: &Backup) -> Result<()> {
     _ = remove_staging();
     sync_dir(parent(database))?;
     warn(&export.warnings());
-    println_escaped!("Wrote {} keys to {}, and compared them with the store.", export.keys(), database.display());
+    println_escaped!("Wrote {} to {}, and compared them with the store.", counted(export.keys(), "key"), database.display());
     Ok(())
 }
 
