@@ -1,5 +1,8 @@
 # shellcheck shell=bash
-# docs/recovery.md: after an undo, Pods run again and find the file on their retained volume.
+# docs/guide.md: after an undo, Pods run again and find the file on their retained volume.
+
+# The guide has k3s's kubectl, which needs sudo. Here sudo would drop KUBECONFIG.
+plain_kubectl='s/sudo \(kubectl\|xargs\)/\1/g'
 
 reads_file() {
     [ "$(kubectl -n shop exec "$1" -- /busybox cat /data/file)" = written-before ]
@@ -33,7 +36,7 @@ metadata: {name: single}
 spec: $pod
 END
 await "the Pod writes a file" kubectl -n shop exec single -- /busybox sh -c 'echo written-before >/data/file'
-follow pi1 guide persistentVolumeReclaimPolicy
+follow pi1 guide persistentVolumeReclaimPolicy "$plain_kubectl"
 
 kubectl delete namespace shop --timeout=5m
 expect "undo lists the namespace" "$(bramble undo </dev/null)" '^a\) .*, namespace shop, '
@@ -46,6 +49,6 @@ before=$(revision)
 kubectl -n shop patch deployment web -p '{"spec":{"template":{"spec":{"nodeSelector":{"disk":"typo"}}}}}'
 # A status update between the read and the write of `kubectl replace` would be a conflict.
 kubectl -n shop wait --for='jsonpath={.status.replicas}=2' --timeout=5m deployment/web
-follow pi1 guide 'kubectl replace' "s/--at [^ ]*/--at $before/"
+follow pi1 guide 'kubectl replace' "$plain_kubectl; s/--at [^ ]*/--at $before/"
 refute "the edit is reverted" "$(kubectl -n shop get deployment web -o yaml)" typo
 kubectl delete namespace/shop pv/shop
