@@ -31,6 +31,7 @@ mod report;
 mod restart;
 mod results;
 mod samples;
+mod sd_card;
 mod slow_link;
 mod steady_state;
 mod store;

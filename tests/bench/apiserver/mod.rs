@@ -1,15 +1,14 @@
 //! Measures an owner's tasks at kube-apiserver, with each of k3s's stores on a simulated SD card.
 
-mod card;
 mod clients;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use self::card::Card;
 use crate::Missed;
 use crate::backup_log::back_up;
 use crate::samples::{Generator, Sample, Samples, rounds};
+use crate::sd_card::Card;
 use crate::store::Store;
 use crate::support::Server;
 use crate::support::corruption::change_boot_id;
