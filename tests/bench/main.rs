@@ -26,9 +26,7 @@ mod machine;
 mod one_member;
 mod page;
 mod profile;
-mod repair;
 mod report;
-mod restart;
 mod results;
 mod samples;
 mod sd_card;
@@ -62,7 +60,6 @@ const BENCHMARKS: &[Benchmark] = &[
     (kubernetes::NAME, kubernetes::run, "kube-apiserver's updates, watch and lists over mutual TLS, beside kine (ROUNDS, TOTAL)"),
     (card::NAME, card::run, "Kubernetes' updates on a disk as slow as an SD card, beside kine; needs root (LOADS, ROUNDS)"),
     (steady_state::NAME, steady_state::run, "A burst on stores that reuse the WAL segments of an earlier one; needs root"),
-    (restart::NAME, restart::run, "Restart time and heap with a million keys (ROUNDS, TOTAL)"),
     (one_member::NAME, one_member::run, "The main loads of `throughput`, and the footprint of a small store (ROUNDS, TOTAL)"),
     (wear::NAME, wear::run, "Flash wear under an idle Kubernetes; needs root (LOADS, ROUNDS, MINUTES, NODES)"),
     (wear::switch::NAME, wear::switch::run, "A k3s server's settings before and after a switch; needs root (LOADS, MINUTES)"),
@@ -83,7 +80,6 @@ const BENCHMARKS: &[Benchmark] = &[
     ("backup", backup::run, "Snapshot save and restore of 50 and 500 MB"),
     ("backup-log", backup_log::run, "Cost of the backup log, and the time of its replay; needs root"),
     ("undo", undo::run, "Undo of a namespace with 20,000 objects and 100 MB"),
-    ("repair", repair::run, "Repair of a member with 100 MB from its peers; put latency during a scrub"),
     ("footprint", footprint::run, "Idle memory, size on disk and startup time"),
     ("costs", costs::run, "Instructions, system calls and bytes per request; needs valgrind (LOADS, ROUNDS)"),
     ("profile", profile::run, "Instructions per request by function; needs valgrind and symbols (LOAD)"),

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use super::samples::{Generator, Samples};
 use super::store::Store;
 use super::wear::Setup;
-use super::{Missed, card, kubernetes, one_member, restart, results, wear};
+use super::{Missed, card, kubernetes, one_member, results, wear};
 
 const FILES: [&str; 2] = ["docs/performance.md", "README.md"];
 const CHART: &str = "docs/img/switch.svg";
@@ -24,7 +24,6 @@ const END: &str = "<!-- end -->";
 struct Measured {
     kubernetes: Samples,
     card: Samples,
-    restart: Samples,
     one_member: Samples,
     wear: Samples,
     k3s_switch: Samples,
@@ -40,10 +39,6 @@ impl Measured {
         self.card.median(load, Generator::Kube, store, figure)
     }
 
-    fn restart(&self, store: Store, figure: &str) -> Option<f64> {
-        self.restart.median(restart::NAME, Generator::Light, store, figure)
-    }
-
     fn wear(&self, setup: &Setup, mount: &str, figure: &str) -> Option<f64> {
         self.wear.median(&setup.load(mount), Generator::Light, setup.store, figure)
     }
@@ -54,7 +49,6 @@ pub fn run() -> Missed {
     let measured = Measured {
         kubernetes: Samples::stored(kubernetes::NAME),
         card: Samples::stored(card::NAME),
-        restart: Samples::stored(restart::NAME),
         one_member: Samples::stored(one_member::NAME),
         wear: Samples::stored(wear::NAME),
         k3s_switch: Samples::stored(wear::switch::NAME),
@@ -93,7 +87,6 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "kubernetes" => tables::kubernetes(measured),
         "card" => tables::card(measured),
         "one-member" => tables::one_member(measured),
-        "restart" => tables::restart(measured),
         "real-wear" => tables::real_wear(measured),
         "cluster-wear" => tables::wear_table(measured, wear::CLUSTER_CASES),
         "wear" => tables::wear(measured),

@@ -79,16 +79,6 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         ],
     ),
     (
-        "repair",
-        OURS,
-        &[
-            ("Repair of a follower whose database is ruined, s", &["ruined database"]),
-            ("Repair of the leader, whose WAL is ruined, s", &["ruined WAL"]),
-            ("Put p99 at 2000 puts a second on one member, median of five, ms", &["without a scrub"]),
-            ("The same during a scrub", &["during a scrub"]),
-        ],
-    ),
-    (
         "backup",
         BOTH,
         &[

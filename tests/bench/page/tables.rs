@@ -6,7 +6,7 @@ use crate::samples::{Generator, Samples};
 use crate::store::Store;
 use crate::table::{PROCESS, show};
 use crate::wear::switch::{self, Setup};
-use crate::{kubernetes, one_member, restart, wear};
+use crate::{kubernetes, one_member, wear};
 
 const BOTH: [Store; 2] = [Store::Bramble, Store::Etcd];
 
@@ -118,17 +118,6 @@ pub fn one_member(measured: &Measured) -> Option<String> {
     let samples = &measured.one_member;
     let rows = rows.map(|(title, load, by, figure)| row(title, &BOTH, |store| samples.median(load, by, store, figure)));
     with_provenance(&by_store(&BOTH, rows)?, one_member::NAME, samples)
-}
-
-pub fn restart(measured: &Measured) -> Option<String> {
-    let rows = [
-        ("SIGKILL to the first linearizable read, warm cache, s", "warm_s"),
-        ("The same with a cold cache, s", "cold_s"),
-        ("Heap per key after that start, bytes", "heap_per_key"),
-        ("Heap per key of the process that wrote the keys, bytes, one run", "written_heap_per_key"),
-    ];
-    let table = by_store(&BOTH, rows.map(|(title, figure)| row(title, &BOTH, |store| measured.restart(store, figure))))?;
-    with_provenance(&table, restart::NAME, &measured.restart)
 }
 
 /// The wear and the memory use under a real control plane.
