@@ -17,10 +17,11 @@ use tempfile::{NamedTempFile, TempDir};
 use self::mock::{Mock, Operation};
 use super::Missed;
 use super::backup::with_peak_memory;
-use super::card::{self, Cards, Profile};
+use super::card;
 use super::flash::warm_up;
 use super::kube_client::Load;
 use super::report::Report;
+use super::sd_card::Card;
 use super::store::Store;
 use super::wear::{NOATIME, idle};
 use crate::support::measure::median;
@@ -44,7 +45,7 @@ const COMPACTION_SECS: i64 = 300;
 /// Runs the `backup-log` benchmark.
 pub fn run() -> Missed {
     let mut report = Report::new("backup-log", "a loop device for the store, and tmpfs for the backups");
-    report.note(&format!("Log: every {INTERVAL_SECS} s to tmpfs. Medians of {ROUNDS} rounds of `card`'s throttled-one; {IDLE:?} of `wear`'s load with {NODES} nodes."));
+    report.note(&format!("Log: every {INTERVAL_SECS} s to tmpfs. Medians of {ROUNDS} rounds of `card`'s load on one member; {IDLE:?} of `wear`'s load with {NODES} nodes."));
     let rounds = Vec::from_iter((0..ROUNDS).map(|_| [false, true].map(busy)));
     let [rate, heap] = [0, 1].map(|figure| [0, 1].map(|log| median(rounds.iter().map(|round| round[log][figure]).collect())));
     report.note(&format!("Updates per second and peak heap in MB, without and with the log: {rounds:.1?}"));
@@ -95,11 +96,10 @@ fn assert_log(backups: &TempDir, has_log: bool) {
 
 /// Returns the updates per second, and the peak of anonymous memory in MB.
 fn busy(has_log: bool) -> [f64; 2] {
-    let cards = Cards::new(Profile::Throttled, 1);
-    let (backups, server) = start(&cards.data_dir(0), has_log);
+    let cards = [Card::mount(NOATIME)];
+    let (backups, server) = start(&cards[0].data_dir(), has_log);
     server.client().call(&put("first", ""));
     back_up(&server);
-    cards.attach(&server);
     let (figures, peak) = with_peak_memory(&server, || card::drive(&server, BUSY, &cards, 0));
     assert_log(&backups, has_log);
     [figures["update_rate"], peak as f64 / 1e6]

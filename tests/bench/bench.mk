@@ -10,7 +10,7 @@ SOURCE_COMMIT = $(shell git log -1 --format=%h -- $(SOURCES))$(if $(shell git st
 KUBE_ORACLE = $(if $(filter apiserver wear k3s-switch bad-board%,$(NAME)),oracle-kube)
 bench: toolchain oracle $(if $(KUBE_BIN),,$(KUBE_ORACLE)) ## Run a benchmark beside etcd: NAME=throughput, ... (NAME=list: list them)
 ifneq ($(MEASURED),)
-	tests/oracle/build.sh benchmark $(if $(filter kubernetes card steady-state backup-log,$(NAME)),kube-client) $(if $(filter apiserver kubernetes card k3s-switch,$(NAME)),kine)
+	tests/oracle/build.sh benchmark $(if $(filter kubernetes card steady-state backup-log,$(NAME)),kube-client) $(if $(filter apiserver kubernetes k3s-switch,$(NAME)),kine)
 	$(if $(AT),,BRAMBLE_GIT_SHA=$(SOURCE_COMMIT) cross/build.sh $(STATIC_TARGET) $(BENCH_PROFILE))
 endif
 	BRAMBLE_BIN=$(BENCH_BIN) RELEASE_BIN=$(BENCH_BIN) \

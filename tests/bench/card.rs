@@ -1,49 +1,28 @@
-//! Measures Kubernetes' updates where the disk is the limit, as an SD card is. Each member has its own card: ext4 on a loop device.
-
-use std::path::PathBuf;
-use std::time::Duration;
+//! Measures Kubernetes' updates at the store, where a simulated SD card is the limit. Each member has its own card.
 
 use super::Missed;
 use super::kube_client::{self, Load, VALUE_BYTES};
 use super::samples::{Generator, Sample, Samples, rounds};
+use super::sd_card::Card;
 use super::store::{Store, interleaved};
+use super::wear::NOATIME;
 use crate::support::Server;
-use crate::support::cgroup::{self, Cgroup};
 use crate::support::cluster::members::{Address, Cluster};
-use crate::support::measure::slow_volume::SlowVolume;
 use crate::support::measure::{Figures, as_installed, wanted};
 use crate::support::random::Random;
 use crate::support::requests::put;
-use crate::support::volume::{Volume, Written};
+use crate::support::volume::Written;
 
 /// The benchmark's name.
 pub const NAME: &str = "card";
 
-/// A small card. Its image is sparse.
-const CARD_BYTES: u64 = 8_000_000_000;
-const SYNCS_PER_SECOND: u32 = 100;
-/// A sync takes a write and a flush.
-const REQUESTS_PER_SECOND: u32 = 2 * SYNCS_PER_SECOND;
-const BYTES_PER_SECOND: u64 = 10_000_000;
-
 /// The warm-up runs without the card's limits, until a WAL that is not pinned reuses its segments.
 pub const BUSY: Load = Load { writers: 32, objects: 5_000, warm_up: 30_000, updates: 10_000, lists: 0 };
-/// Long enough for new WAL segments and a checkpoint.
-const LONE: Load = Load { writers: 1, objects: 100, warm_up: 0, updates: 1_200, lists: 0 };
 
 /// Without compaction, it takes the store from 40 to 250 MB.
 const BURST: Load = Load { writers: 32, objects: 1_000, warm_up: 0, updates: 96_000, lists: 0 };
 /// The number of values that the store has before that burst.
 const STORED_VALUES: usize = 19_000;
-
-/// How a card is slowed down.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Profile {
-    /// A cgroup limits the write requests and bytes per second.
-    Throttled,
-    /// Every flush takes 10 ms, and bandwidth is not limited.
-    SlowSync,
-}
 
 /// A load on a number of members.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,114 +31,25 @@ pub enum Scenario {
     OneMember,
     /// 32 writers at the leader, without TLS.
     ThreeMembers,
-    /// One writer on a new store, over mutual TLS.
-    LoneWriter,
     /// 32 writers on a store that has its first backup, over mutual TLS.
     Burst,
 }
 
 impl Scenario {
     /// The name of the load in the samples.
-    pub fn name(self, profile: Profile) -> String {
-        let profile = match profile {
-            Profile::Throttled => "throttled",
-            Profile::SlowSync => "slow-sync",
-        };
-        let scenario = match self {
+    pub fn name(self) -> &'static str {
+        match self {
             Scenario::OneMember => "one",
             Scenario::ThreeMembers => "three",
-            Scenario::LoneWriter => "lone",
             Scenario::Burst => "burst",
-        };
-        format!("{profile}-{scenario}")
-    }
-
-    /// The stores that it runs on. kine is not replicated.
-    pub fn stores(self, profile: Profile) -> &'static [Store] {
-        match (self, profile) {
-            (Scenario::OneMember, _) => &[Store::Bramble, Store::NoBackups, Store::Etcd, Store::Kine, Store::KineFull, Store::T4],
-            (Scenario::ThreeMembers, _) => &[Store::Bramble, Store::Etcd],
-            (Scenario::LoneWriter, _) => &[Store::Bramble, Store::Etcd, Store::Kine, Store::KineFull, Store::T4],
-            (Scenario::Burst, Profile::Throttled) => &[Store::Bramble, Store::NoBackups],
-            (Scenario::Burst, Profile::SlowSync) => &[],
         }
     }
 
-    /// The most updates per second that the card allows. Each needs a sync, which all writers may share, and its value is
-    /// written twice: to a log and to a database.
-    pub fn limit(self, profile: Profile) -> f64 {
-        let by_syncs = self.load(Store::Bramble).writers * u64::from(SYNCS_PER_SECOND);
-        match profile {
-            Profile::Throttled => by_syncs.min(BYTES_PER_SECOND / (2 * VALUE_BYTES)) as f64,
-            Profile::SlowSync => by_syncs as f64,
-        }
-    }
-
-    fn load(self, store: Store) -> Load {
-        let load = match self {
-            Scenario::OneMember | Scenario::ThreeMembers => BUSY,
-            Scenario::LoneWriter => LONE,
-            Scenario::Burst => BURST,
-        };
-        match store {
-            // Sized to take about as long as etcd's run.
-            Store::Kine | Store::KineFull if self != Scenario::LoneWriter => {
-                Load { objects: load.objects / 8, warm_up: load.warm_up / 8, updates: load.updates / 8, ..load }
-            }
-            _ => load,
-        }
-    }
-}
-
-/// One card per member. Declare it before the servers, so that it is dropped after them.
-pub enum Cards {
-    Throttled(Cgroup, Vec<Volume>),
-    SlowSync(Vec<SlowVolume>),
-}
-
-impl Cards {
-    pub fn new(profile: Profile, count: usize) -> Cards {
-        let cards = match profile {
-            Profile::Throttled => Cgroup::create(cgroup::IO)
-                .zip((0..count).map(|_| Volume::mount(CARD_BYTES)).collect())
-                .map(|(cgroup, volumes)| Cards::Throttled(cgroup, volumes)),
-            Profile::SlowSync => {
-                (0..count).map(|_| SlowVolume::mount_sized(CARD_BYTES, "noatime")).collect::<Option<_>>().map(Cards::SlowSync)
-            }
-        };
-        cards.expect("this benchmark needs root, FUSE, loop devices and cgroups")
-    }
-
-    fn volume(&self, member: usize) -> &Volume {
+    /// The stores that it runs on. `apiserver` compares k3s's other stores.
+    pub fn stores(self) -> &'static [Store] {
         match self {
-            Cards::Throttled(_, volumes) => &volumes[member],
-            Cards::SlowSync(volumes) => &volumes[member].volume,
-        }
-    }
-
-    pub fn data_dir(&self, member: usize) -> PathBuf {
-        self.volume(member).path().join("data")
-    }
-
-    /// Subjects a server to the limits.
-    pub fn attach(&self, server: &Server) {
-        if let Cards::Throttled(cgroup, _) = self {
-            cgroup.add(server.pid());
-        }
-    }
-
-    fn set_slow(&self, is_slow: bool) {
-        match self {
-            Cards::Throttled(cgroup, volumes) => {
-                let factor = if is_slow { 1 } else { 10_000 };
-                for volume in volumes {
-                    cgroup.limit_writes(&volume.device(), REQUESTS_PER_SECOND * factor, BYTES_PER_SECOND * u64::from(factor));
-                }
-            }
-            Cards::SlowSync(volumes) => {
-                let time = if is_slow { Duration::from_secs(1) / SYNCS_PER_SECOND } else { Duration::ZERO };
-                volumes.iter().for_each(|volume| volume.set_flush_time(time));
-            }
+            Scenario::OneMember | Scenario::ThreeMembers => &[Store::Bramble, Store::Etcd],
+            Scenario::Burst => &[Store::Bramble, Store::NoBackups],
         }
     }
 }
@@ -167,40 +57,34 @@ impl Cards {
 /// Runs the `card` benchmark.
 pub fn run() -> Missed {
     let mut samples = Samples::create(NAME);
-    for profile in [Profile::Throttled, Profile::SlowSync] {
-        for scenario in [Scenario::OneMember, Scenario::Burst, Scenario::ThreeMembers, Scenario::LoneWriter] {
-            let load = scenario.name(profile);
-            let turns = interleaved(scenario.stores(profile), rounds()).filter(|(_, store)| wanted(&format!("{load}-{store:?}")));
-            for (round, server) in turns {
-                let figures = measure(profile, scenario, server);
-                samples.add(Sample { load: load.clone(), by: Generator::Kube, server, round, figures });
-            }
+    for scenario in [Scenario::OneMember, Scenario::Burst, Scenario::ThreeMembers] {
+        let load = scenario.name();
+        let turns = interleaved(scenario.stores(), rounds()).filter(|(_, store)| wanted(&format!("{load}-{store:?}")));
+        for (round, server) in turns {
+            let figures = measure(scenario, server);
+            samples.add(Sample { load: load.into(), by: Generator::Kube, server, round, figures });
         }
     }
     samples.save(NAME);
     Missed::new()
 }
 
-fn measure(profile: Profile, scenario: Scenario, store: Store) -> Figures {
-    let load = scenario.load(store);
+fn measure(scenario: Scenario, store: Store) -> Figures {
     if scenario == Scenario::ThreeMembers {
-        let cards = Cards::new(profile, 3);
-        let data_dirs = [0, 1, 2].map(|member| cards.data_dir(member));
+        let cards = [NOATIME; 3].map(Card::mount);
         let cluster = Cluster::configured(&[(); 3].map(|()| Address::direct()), |member| {
-            as_installed(store.binary()).data_dir(data_dirs[member].clone())
+            as_installed(store.binary()).data_dir(cards[member].data_dir())
         });
-        (0..3).for_each(|member| cards.attach(cluster.server(member)));
         let leader = cluster.leader();
-        drive(cluster.server(leader), load, &cards, leader)
+        drive(cluster.server(leader), BUSY, &cards, leader)
     } else {
-        let cards = Cards::new(profile, 1);
-        let server = store.for_kubernetes().data_dir(cards.data_dir(0)).start();
+        let cards = [Card::mount(NOATIME)];
+        let server = store.for_kubernetes().data_dir(cards[0].data_dir()).start();
         if scenario == Scenario::Burst {
             store_random_values(&server, STORED_VALUES);
         }
         store.take_first_backup(&server);
-        cards.attach(&server);
-        drive(&server, load, &cards, 0)
+        drive(&server, if scenario == Scenario::Burst { BURST } else { BUSY }, &cards, 0)
     }
 }
 
@@ -213,18 +97,23 @@ pub fn store_random_values(server: &Server, count: usize) {
 }
 
 /// Runs the load, and adds to each phase what reached the card of `member`.
-pub fn drive(server: &Server, load: Load, cards: &Cards, member: usize) -> Figures {
-    let volume = cards.volume(member);
+pub fn drive(server: &Server, load: Load, cards: &[Card], member: usize) -> Figures {
+    let set_limited = |is_limited| {
+        for card in cards {
+            card.set_limited(is_limited);
+        }
+    };
+    let volume = cards[member].volume();
     let mut before = volume.written_and_synced();
-    cards.set_slow(true);
+    set_limited(true);
     let figures = kube_client::run(server, load, |phase, figures| {
-        cards.set_slow(phase != "create" || load.warm_up == 0);
+        set_limited(phase != "create" || load.warm_up == 0);
         let now = volume.written();
         let Written { bytes, flushes, .. } = now - std::mem::replace(&mut before, now);
         let count = figures["count"];
         figures.insert("per_flush".to_owned(), count / flushes.max(1) as f64);
         figures.insert("amplification".to_owned(), bytes as f64 / (count * VALUE_BYTES as f64));
     });
-    cards.set_slow(false);
+    set_limited(false);
     figures
 }

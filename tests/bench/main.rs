@@ -58,7 +58,7 @@ const BENCHMARKS: &[Benchmark] = &[
         "Requests to kube-apiserver, and its start, on a simulated SD card; needs root (LOADS, ROUNDS)",
     ),
     (kubernetes::NAME, kubernetes::run, "kube-apiserver's updates, watch and lists over mutual TLS, beside kine (ROUNDS, TOTAL)"),
-    (card::NAME, card::run, "Kubernetes' updates on a disk as slow as an SD card, beside kine; needs root (LOADS, ROUNDS)"),
+    (card::NAME, card::run, "Kubernetes' updates on a simulated SD card; needs root (LOADS, ROUNDS)"),
     (steady_state::NAME, steady_state::run, "A burst on stores that reuse the WAL segments of an earlier one; needs root"),
     (one_member::NAME, one_member::run, "The main loads of `throughput`, and the footprint of a small store (ROUNDS, TOTAL)"),
     (wear::NAME, wear::run, "Flash wear under an idle Kubernetes; needs root (LOADS, ROUNDS, MINUTES, NODES)"),

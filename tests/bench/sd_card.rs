@@ -1,10 +1,11 @@
-//! A simulated SD card that a store shares with other writers.
+//! The benchmarks' simulated SD card.
 
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use crate::support::measure::slow_volume::SlowVolume;
+use crate::support::volume::Volume;
 
 const CARD_BYTES: u64 = 8_000_000_000;
 const LAYER_BYTES: usize = 20_000_000;
@@ -37,12 +38,24 @@ impl Card {
         self.device.volume.path()
     }
 
+    pub fn data_dir(&self) -> PathBuf {
+        self.path().join("data")
+    }
+
+    pub fn volume(&self) -> &Volume {
+        &self.device.volume
+    }
+
+    pub fn set_limited(&self, is_limited: bool) {
+        self.device.set_card_speed(is_limited);
+    }
+
     /// Writes all dirty data out, and then runs `task` with the card's limits.
     pub fn at_its_speed<T>(&self, task: impl FnOnce() -> T) -> T {
         self.device.volume.written_and_synced();
-        self.device.set_card_speed(true);
+        self.set_limited(true);
         let result = task();
-        self.device.set_card_speed(false);
+        self.set_limited(false);
         result
     }
 

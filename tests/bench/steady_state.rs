@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use super::Missed;
 use super::backup_log::back_up;
-use super::card::{self, BUSY, Cards, Profile};
+use super::card::{self, BUSY};
 use super::kube_client::Load;
 use super::report::Report;
+use super::sd_card::Card;
 use super::store::Store;
 use super::targets::{SHARE_WITH_BACKUPS, at_least};
+use super::wear::NOATIME;
 use crate::support::Server;
 use crate::support::cluster::members::{Address, Cluster};
 use crate::support::load::{Keys, Workload, fill};
@@ -28,8 +30,8 @@ const PUTS: u64 = 80_000;
 
 /// Runs the `steady-state` benchmark.
 pub fn run() -> Missed {
-    let cards = Cards::new(Profile::Throttled, 2);
-    let on_card = |store: Store, card| after_burst(store, store.for_kubernetes().data_dir(cards.data_dir(card)).start());
+    let cards = [NOATIME; 2].map(Card::mount);
+    let on_card = |store: Store, card: usize| after_burst(store, store.for_kubernetes().data_dir(cards[card].data_dir()).start());
     let on_cards = [on_card(Store::Bramble, 0), on_card(Store::NoBackups, 1)];
     let singles = [Store::Bramble, Store::Etcd].map(|store| after_burst(store, start_idle(store.binary())));
     let clusters = [Store::Bramble, Store::Etcd].map(cluster_after_burst);
@@ -37,10 +39,7 @@ pub fn run() -> Missed {
     std::thread::sleep(REST);
 
     let mut report = Report::new(NAME, "shared by all servers");
-    let [with, without] = [0, 1].map(|card| {
-        cards.attach(&on_cards[card]);
-        card::drive(&on_cards[card], UPDATES, &cards, card)["update_rate"]
-    });
+    let [with, without] = [0, 1].map(|card| card::drive(&on_cards[card], UPDATES, &cards, card)["update_rate"]);
     report.own_row("updates/s with backups", with, None);
     report.own_row("updates/s without backups", without, None);
     let [ours, etcd] = singles.map(|server| kilobytes_per_put(&server));

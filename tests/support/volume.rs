@@ -115,11 +115,10 @@ impl Volume {
         Written { bytes: stat[6] * 512, requests: stat[4], flushes: *stat.get(15).expect("a kernel of 5.5 or later") }
     }
 
-    /// The numbers of requests and of bytes that have been read from the device.
+    /// The number of bytes that have been read from the device.
     #[allow(dead_code, reason = "used only by the benchmarks")]
-    pub fn read(&self) -> (u64, u64) {
-        let stat = self.stat();
-        (stat[0], stat[2] * 512)
+    pub fn read_bytes(&self) -> u64 {
+        self.stat()[2] * 512
     }
 
     /// Whether a read is waiting for the device.

@@ -20,7 +20,7 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         "steady-state",
         BOTH,
         &[
-            ("Updates a second on the throttled card, with backups", &["with backups"]),
+            ("Updates a second on the simulated card, with backups", &["with backups"]),
             ("The same without backups", &["without backups"]),
             ("Written per put, 1000 clients, kB", &["one member"]),
             ("The same at the leader of three", &["leader of three"]),
@@ -34,7 +34,6 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
             ("Time to read it sequentially, s", &["sequential"]),
             ("Start to the first linearizable read with 96 MiB of memory, s", &["with 96 MiB"]),
             ("Read meanwhile, MB", &["with 96 MiB", "read, MB"]),
-            ("Read requests", &["with 96 MiB", "requests"]),
             ("The same start with 2 GiB, s", &["with 2048 MiB"]),
         ],
     ),
@@ -98,7 +97,7 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         "backup-log",
         OURS,
         &[
-            ("Updates a second on the throttled card, with the log", &["rate with the log"]),
+            ("Updates a second on the simulated card, with the log", &["rate with the log"]),
             ("More heap at the peak with the log, MB", &["more heap"]),
             ("More writes to the card under an idle Kubernetes, %", &["more idle writes"]),
             ("Restore of twelve idle hours from a directory, s", &["twelve idle hours"]),

@@ -1,7 +1,7 @@
 //! The blocks that are computed from samples.
 
 use super::{Measured, markdown, provenance};
-use crate::card::{self, Profile, Scenario};
+use crate::card::{self, Scenario};
 use crate::samples::{Generator, Samples};
 use crate::store::Store;
 use crate::table::{PROCESS, show};
@@ -61,39 +61,19 @@ pub fn kubernetes(measured: &Measured) -> Option<String> {
 }
 
 pub fn card(measured: &Measured) -> Option<String> {
-    let profiles = [(Profile::Throttled, "Throttled"), (Profile::SlowSync, "10 ms syncs")];
-    let scenarios = [
-        (Scenario::OneMember, "32 writers"),
-        (Scenario::Burst, "32 writers, 200 MB"),
-        (Scenario::ThreeMembers, "32 writers, three members"),
-        (Scenario::LoneWriter, "one writer"),
-    ];
+    let scenarios =
+        [(Scenario::OneMember, "One member"), (Scenario::Burst, "A burst of 200 MB"), (Scenario::ThreeMembers, "Three members")];
     let mut rows = Vec::new();
-    for (profile, card) in profiles {
-        for (scenario, load) in scenarios {
-            for (index, store) in scenario.stores(profile).iter().enumerate() {
-                let figure = |name| measured.card(&scenario.name(profile), *store, name);
-                let Some(rate) = figure("update_rate") else { continue };
-                let title = if index == 0 { format!("{card}, {load}") } else { String::new() };
-                let share = format!("{:.0}%", 100.0 * rate / scenario.limit(profile));
-                let mut row = vec![title, store.name().to_owned(), show(rate), share];
-                for name in ["update_per_flush", "update_max_ms", "update_amplification", "create_amplification"] {
-                    row.push(show(figure(name)?));
-                }
-                rows.push(row);
+    for (scenario, load) in scenarios {
+        for (index, store) in scenario.stores().iter().enumerate() {
+            let mut row = vec![if index == 0 { load } else { "" }.to_owned(), store.name().to_owned()];
+            for name in ["update_rate", "update_per_flush", "update_max_ms", "update_amplification"] {
+                row.push(show(measured.card(scenario.name(), *store, name)?));
             }
+            rows.push(row);
         }
     }
-    let header = [
-        "Card and load",
-        "Store",
-        "Updates a second",
-        "Share of the limit",
-        "Updates per flush",
-        "Slowest, ms",
-        "Device bytes per value byte",
-        "The same for the first objects",
-    ];
+    let header = ["Load", "Store", "Updates a second", "Updates per flush", "Slowest, ms", "Device bytes per value byte"];
     with_provenance(&markdown(&header, 2, &rows), card::NAME, &measured.card)
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bramble::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseLeasesRequest, RangeRequest};
 use serde_json::{Value, json};
 
-use crate::support::cgroup::{Cgroup, MEMORY};
+use crate::support::cgroup::Cgroup;
 use crate::support::cluster::members::{Address, Cluster, name};
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::Kubectl;
@@ -59,7 +59,7 @@ fn event(random: &mut Random) -> Value {
 }
 
 fn recovers(size: usize) {
-    let Some(cgroups) = (0..size).map(|member| Cgroup::named(MEMORY, &name(member))).collect::<Option<Vec<_>>>() else { return };
+    let Some(cgroups) = (0..size).map(|member| Cgroup::create(&name(member))).collect::<Option<Vec<_>>>() else { return };
     let addresses: Vec<_> = (0..size).map(|_| Address { disk: Some(DISK_BYTES), ..Address::direct() }).collect();
     let mut cluster = Cluster::at(&addresses, under_test(), &FLAGS);
     let flags = ["--etcd-compaction-interval=15s", "--event-ttl=90s", "--lease-reuse-duration-seconds=5"];

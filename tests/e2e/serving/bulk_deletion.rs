@@ -7,7 +7,7 @@ use bramble::pb::etcdserverpb::{
 };
 use bramble::pb::mvccpb::Event;
 
-use crate::support::cgroup::{Cgroup, MEMORY};
+use crate::support::cgroup::Cgroup;
 use crate::support::cluster::members::until_slowly;
 use crate::support::http::Streaming;
 use crate::support::process::Memory;
@@ -160,7 +160,7 @@ fn system_deletion_fits_the_memory_of_its_keys() {
     /// LMDB's dirty pages, and the buffers of the watch.
     const FIXED_BYTES: u64 = 10 << 20;
     for lease in [0, LEASE] {
-        let Some(cgroup) = Cgroup::named(MEMORY, "deletion") else { return };
+        let Some(cgroup) = Cgroup::create("deletion") else { return };
         let mut server = Server::builder().flag("--memory-limit=64MiB").start();
         server.client().call(&grant(600, LEASE));
         fill(&server.client(), KEYS, 100, lease);

@@ -10,7 +10,7 @@ use prost::Message;
 use super::stalled::{Script, all_kinds, grpc_calls, put_large_rows, stall, unfinished_puts};
 use super::watches::create;
 use super::{MIB, Victim, member_withstands};
-use crate::support::cgroup::{self, Cgroup};
+use crate::support::cgroup::Cgroup;
 use crate::support::cluster::members::Cluster;
 use crate::support::process::Memory;
 use crate::support::requests::{Unary, WATCH, Watch, bytes, put, watch, watch_prefix};
@@ -96,7 +96,7 @@ fn fill_budgets(victim: &Victim<'_>, while_full: impl FnOnce()) {
 
 #[test]
 fn system_serial_leader_survives_full_budgets_in_a_small_cgroup() {
-    let Some(cgroup) = Cgroup::create(cgroup::MEMORY) else { return };
+    let Some(cgroup) = Cgroup::create("test") else { return };
     let cluster = Cluster::of(under_test(), 3, &[&format!("--memory-limit={LIMIT}"), "--election-timeout=5000"]);
     let server = cluster.server(cluster.leader());
     // The pages that it already has stay charged to its former cgroup.

@@ -29,7 +29,7 @@ pub const FLASH_PAGE_BYTES: u64 = 16 << 10;
 /// The speed of the simulated SD card. The limits also hold for ext4's journal.
 const CARD_FLUSH_TIME: Duration = Duration::from_millis(10);
 const CARD_WRITE_BYTES_PER_SECOND: f64 = 10e6;
-const CARD_READ_BYTES_PER_SECOND: f64 = 20e6;
+pub const CARD_READ_BYTES_PER_SECOND: f64 = 20e6;
 /// The idle time that the next transfer may use up, which absorbs the overhead of FUSE and of sleeping.
 const TRANSFER_ALLOWANCE: Duration = Duration::from_millis(1);
 
