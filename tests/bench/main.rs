@@ -62,7 +62,11 @@ const BENCHMARKS: &[Benchmark] = &[
     (steady_state::NAME, steady_state::run, "A burst on stores that reuse the WAL segments of an earlier one; needs root"),
     (one_member::NAME, one_member::run, "The main loads of `throughput`, and the footprint of a small store (ROUNDS, TOTAL)"),
     (wear::NAME, wear::run, "Flash wear under an idle Kubernetes; needs root (LOADS, ROUNDS, MINUTES, NODES)"),
-    (wear::switch::NAME, wear::switch::run, "A k3s server's settings before and after a switch; needs root (LOADS, MINUTES)"),
+    (
+        wear::switch::NAME,
+        wear::switch::run,
+        "A k3s server's settings before and after a switch; needs root (LOADS, ROUNDS, MINUTES)",
+    ),
     ("page", page::run, "Rewrite the tables and the chart of docs/performance.md from the stored results"),
     ("throughput", throughput::run, "Request rates, latency, CPU time and memory of one member (LOADS, ROUNDS, TOTAL)"),
     ("cluster", cluster::run, "Request rates, failover and recovery of three members (LOADS, ROUNDS)"),

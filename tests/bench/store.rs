@@ -85,6 +85,6 @@ impl Store {
 }
 
 /// Yields `(round, store)` for all stores in each round. Each round starts with the next store.
-pub fn interleaved(stores: &[Store], rounds: usize) -> impl Iterator<Item = (usize, Store)> {
+pub fn interleaved<T: Copy>(stores: &[T], rounds: usize) -> impl Iterator<Item = (usize, T)> {
     (0..rounds).flat_map(move |round| (0..stores.len()).map(move |turn| (round, stores[(round + turn) % stores.len()])))
 }

@@ -15,7 +15,7 @@ use std::{fmt, thread};
 
 use super::report::Report;
 use super::{Missed, machine};
-use crate::support::measure::{Pair, Side, env_number, wanted};
+use crate::support::measure::{Pair, Side, wanted};
 use boards::{Boards, Round};
 pub use case::Case;
 use case::Event;
@@ -89,7 +89,7 @@ impl fmt::Display for Trial {
 
 /// Runs the `bad-board` benchmark.
 pub fn run() -> Missed {
-    let rounds = env_number("ROUNDS").unwrap_or(10);
+    let rounds = crate::samples::rounds();
     let mut trials: Vec<Trial> =
         Case::all().flat_map(|case| Side::ALL.map(|side| Trial { case, side, rounds: Vec::new() })).collect();
     // etcd does not repair a member.

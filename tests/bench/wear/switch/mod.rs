@@ -15,12 +15,13 @@ use serde_json::json;
 use self::node::Node;
 pub use self::setup::Setup;
 use super::idle::HISTORY;
+use super::locked::LockedFile;
 use super::{Instance, writeback};
 use crate::Missed;
 use crate::backup_log::back_up;
 use crate::flash::minutes;
-use crate::samples::{Generator, Sample, Samples};
-use crate::store::Store;
+use crate::samples::{Generator, Sample, Samples, rounds};
+use crate::store::{Store, interleaved};
 use crate::support::kubernetes::api::Api;
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::{name, revision};
@@ -44,13 +45,18 @@ pub fn run() -> Missed {
     println!("probing {} control planes", setups.len());
     let probed = in_parallel(setups.iter().map(|setup| Board::start(*setup)).collect(), probes::run);
 
-    let boards = setups.iter().map(|setup| Board::start_with_history(*setup)).collect();
+    // The control planes are idle, so all rounds run at once.
+    let turns = Vec::from_iter(interleaved(&setups, rounds()));
+    let _binaries = Vec::from_iter(setups.iter().map(|setup| LockedFile::new(&setup.store().binary())));
+    let boards = turns.iter().map(|(_, setup)| Board::start_with_history(*setup)).collect();
     println!("measuring their wear for {:.0?}", LEAD_IN.min(length) + length);
     let worn = in_parallel(boards, |board| board.measure_wear(length));
 
-    for ((setup, mut figures), wear) in setups.into_iter().zip(probed).zip(worn) {
-        figures.extend(wear);
-        samples.add(Sample { load: setup.load().to_owned(), by: Generator::Light, server: setup.store(), round: 0, figures });
+    // The probes count as part of the first round.
+    let mut probed = probed.into_iter();
+    for ((round, setup), mut figures) in turns.into_iter().zip(worn) {
+        figures.extend(probed.next().unwrap_or_default());
+        samples.add(Sample { load: setup.load().to_owned(), by: Generator::Light, server: setup.store(), round, figures });
     }
     samples.save(NAME);
     Missed::new()

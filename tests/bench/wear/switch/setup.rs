@@ -109,8 +109,7 @@ impl Setup {
             std::fs::remove_file(kine_socket(server)).unwrap();
             spawn_kine(server);
         } else {
-            server.spawn();
-            server.wait_ready();
+            server.restart();
         }
     }
 
