@@ -16,10 +16,10 @@ endif
 	BRAMBLE_BIN=$(BENCH_BIN) RELEASE_BIN=$(BENCH_BIN) \
 		$(CARGO) bench --locked --workspace --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
 
-MAIN_PARTS := kubernetes card one-member wear k3s-switch
-MORE_PARTS := steady-state cold-start cluster failover bad-board bad-board-sweep bad-card backup backup-log undo
+MAIN_PARTS := apiserver k3s-switch bad-board
+MORE_PARTS := kubernetes card one-member wear steady-state cold-start cluster failover bad-board-sweep bad-card backup backup-log undo
 PARTS ?= $(MAIN_PARTS)
-performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="kubernetes card one-member wear k3s-switch", or all
+performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="apiserver k3s-switch bad-board", or all
 	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"
 
 # Aliases for the first release's target names.

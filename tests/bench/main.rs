@@ -67,7 +67,7 @@ const BENCHMARKS: &[Benchmark] = &[
         wear::switch::run,
         "A k3s server's settings before and after a switch; needs root (LOADS, ROUNDS, MINUTES)",
     ),
-    ("page", page::run, "Rewrite the tables and the chart of docs/performance.md from the stored results"),
+    ("page", page::run, "Rewrite the manual's tables and charts from the stored results"),
     ("throughput", throughput::run, "Request rates, latency, CPU time and memory of one member (LOADS, ROUNDS, TOTAL)"),
     ("cluster", cluster::run, "Request rates, failover and recovery of three members (LOADS, ROUNDS)"),
     (

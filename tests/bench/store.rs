@@ -46,8 +46,8 @@ impl Store {
             Store::NoBackups => "Bramble, no backups",
             Store::Etcd => "etcd",
             Store::EtcdGrpcOnly => "etcd, own gRPC port",
-            Store::Kine => "kine, no sync",
-            Store::KineFull => "kine, synced",
+            Store::Kine => "SQLite",
+            Store::KineFull => "SQLite, synced",
             Store::T4 => "t4",
         }
     }

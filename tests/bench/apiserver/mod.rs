@@ -5,6 +5,8 @@ mod clients;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bramble::pb::etcdserverpb::DefragmentRequest;
+
 use crate::Missed;
 use crate::backup_log::back_up;
 use crate::samples::{Generator, Sample, Samples, rounds};
@@ -21,14 +23,14 @@ use crate::wear::switch::Setup;
 /// The benchmark's name.
 pub const NAME: &str = "apiserver";
 /// The load that creates Deployments on the card.
-const CREATE: &str = "create";
+pub const CREATE: &str = "create";
 /// The same with Bramble's data in memory, so that kube-apiserver is the limit.
-const LIMIT: &str = "limit";
+pub const LIMIT: &str = "limit";
 /// The load that starts after a power cut.
-const START: &str = "start";
+pub const START: &str = "start";
 
 /// Bramble has the settings that a switch proposes.
-const SETUPS: [Setup; 4] = [Setup::LowWear, Setup::Etcd, Setup::Before, Setup::T4];
+pub const SETUPS: [Setup; 4] = [Setup::LowWear, Setup::Before, Setup::Etcd, Setup::T4];
 const CLIENTS: usize = 16;
 const WARM_UP: Duration = Duration::from_secs(2);
 const TASK_TIME: Duration = Duration::from_secs(12);
@@ -131,6 +133,11 @@ fn start_after_power_cut(setup: Setup) -> Figures {
             let begin = Instant::now();
             setup.restart_server(&mut server);
             figures.insert(format!("store_{megabytes}_s"), begin.elapsed().as_secs_f64());
+            // k3s defragments its embedded etcd at each start.
+            if setup == Setup::Etcd {
+                server.client().call(&DefragmentRequest {});
+                figures.insert(format!("defragmented_{megabytes}_s"), begin.elapsed().as_secs_f64());
+            }
             plane.start_apiserver(&setup.endpoint(&server), &[]);
             figures.insert(format!("ready_{megabytes}_s"), begin.elapsed().as_secs_f64());
         });

@@ -4,6 +4,7 @@
 //! After a partial run, the output is a preview in `target/tmp/bench`.
 
 mod chart;
+mod panels;
 mod reports;
 mod sweep;
 mod tables;
@@ -13,15 +14,15 @@ use std::collections::BTreeMap;
 use super::samples::{Generator, Samples};
 use super::store::Store;
 use super::wear::Setup;
-use super::{Missed, card, kubernetes, one_member, results, wear};
+use super::{Missed, apiserver, card, kubernetes, one_member, results, wear};
 
-const FILES: [&str; 2] = ["docs/performance.md", "README.md"];
-const CHART: &str = "docs/img/switch.svg";
+const FILES: [&str; 3] = ["docs/performance.md", "docs/store-performance.md", "README.md"];
 const START: &str = "<!-- generated: ";
 const END: &str = "<!-- end -->";
 
-/// The samples of the benchmarks that `make performance` runs by default.
+/// The samples of the benchmarks that store them.
 struct Measured {
+    apiserver: Samples,
     kubernetes: Samples,
     card: Samples,
     one_member: Samples,
@@ -31,6 +32,10 @@ struct Measured {
 
 /// Each method returns the median of a figure, or `None` if it was not measured.
 impl Measured {
+    fn apiserver(&self, load: &str, setup: wear::switch::Setup, figure: &str) -> Option<f64> {
+        self.apiserver.median(load, Generator::Kube, setup.store(), figure)
+    }
+
     fn kubernetes(&self, store: Store, figure: &str) -> Option<f64> {
         self.kubernetes.median(kubernetes::NAME, Generator::Kube, store, figure)
     }
@@ -47,6 +52,7 @@ impl Measured {
 /// Runs the `page` command.
 pub fn run() -> Missed {
     let measured = Measured {
+        apiserver: Samples::stored(apiserver::NAME),
         kubernetes: Samples::stored(kubernetes::NAME),
         card: Samples::stored(card::NAME),
         one_member: Samples::stored(one_member::NAME),
@@ -59,9 +65,6 @@ pub fn run() -> Missed {
         std::fs::write(&path, rewrite(&text, &measured)).unwrap();
         println!("wrote {}", path.display());
     }
-    let path = results::document(CHART);
-    chart::draw(&path, &measured.k3s_switch).unwrap_or_else(|error| panic!("cannot draw {}: {error}", path.display()));
-    println!("wrote {}", path.display());
     Missed::new()
 }
 
@@ -84,6 +87,11 @@ fn rewrite(text: &str, measured: &Measured) -> String {
 fn block(name: &str, measured: &Measured) -> Option<String> {
     match name {
         "headline" => tables::headline(measured),
+        "requests" => panels::requests(measured),
+        "start" => panels::start(measured),
+        "idle-wear" => panels::idle_wear(&measured.k3s_switch),
+        "idle-memory" => panels::idle_memory(&measured.k3s_switch),
+        "outages" => panels::outages(),
         "kubernetes" => tables::kubernetes(measured),
         "card" => tables::card(measured),
         "one-member" => tables::one_member(measured),

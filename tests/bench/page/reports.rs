@@ -108,31 +108,31 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
     ),
 ];
 
-/// The block of the `bad-board` benchmark, which has four rows of the report in each of its own.
+/// The table of the `bad-board` benchmark. Its first figure, the outage, has a chart instead.
 pub fn bad_board() -> Option<String> {
     let report = read(bad_board::NAME)?;
     let mut rows = Vec::new();
     for case in Case::all() {
         let mut row = vec![case.title().to_owned()];
-        for figure in bad_board::FIGURES {
-            let line = report.lines().find(|line| line.starts_with(&format!("| {case}: {figure}")))?;
-            row.extend(line.split('|').skip(2).take(2).map(|cell| cell.trim().trim_end_matches(".00").to_owned()));
+        for figure in &bad_board::FIGURES[1..] {
+            row.extend(bad_board_cells(&report, case, figure)?.map(|cell| cell.trim_end_matches(".00").to_owned()));
         }
         rows.push(row);
     }
-    let header = [
-        "",
-        "Outage, s: Bramble",
-        "etcd",
-        "Slowest request, s: Bramble",
-        "etcd",
-        "Failed requests: Bramble",
-        "etcd",
-        "Lost elections: Bramble",
-        "etcd",
-    ];
+    let header =
+        ["", "Slowest request, s: Bramble", "etcd", "Failed requests: Bramble", "etcd", "Lost elections: Bramble", "etcd"];
+    Some(format!("{}\n{}", markdown(&header, 1, &rows), bad_board_provenance(&report)?))
+}
+
+/// Bramble's and etcd's value of a figure.
+pub fn bad_board_cells<'a>(report: &'a str, case: Case, figure: &str) -> Option<impl Iterator<Item = &'a str>> {
+    let line = report.lines().find(|line| line.starts_with(&format!("| {case}: {figure}")))?;
+    Some(line.split('|').skip(2).take(2).map(str::trim))
+}
+
+pub fn bad_board_provenance(report: &str) -> Option<String> {
     let rounds = report.lines().find(|line| line.starts_with(bad_board::ROUNDS_NOTE))?;
-    Some(format!("{}\n{}", markdown(&header, 1, &rows), provenance_with(bad_board::NAME, &machine(&report), rounds)?))
+    provenance_with(bad_board::NAME, &machine(report), rounds)
 }
 
 /// The fields at the start of a report.

@@ -1,6 +1,7 @@
 //! The blocks that are computed from samples.
 
 use super::{Measured, markdown, provenance};
+use crate::apiserver::{CREATE, SETUPS, START};
 use crate::card::{self, Scenario};
 use crate::samples::{Generator, Samples};
 use crate::store::Store;
@@ -21,26 +22,26 @@ fn by_store(stores: &[Store], rows: impl IntoIterator<Item = Option<Vec<String>>
     Some(markdown(&header, 1, &rows.into_iter().collect::<Option<Vec<_>>>()?))
 }
 
-fn with_provenance(table: &str, benchmark: &str, samples: &Samples) -> Option<String> {
+pub fn with_provenance(table: &str, benchmark: &str, samples: &Samples) -> Option<String> {
     Some(format!("{table}\n{}", provenance(benchmark, &samples.machine, samples.rounds())?))
 }
 
 /// The README's comparison with k3s's own stores.
 pub fn headline(measured: &Measured) -> Option<String> {
-    let stores = [Store::Bramble, Store::Kine, Store::EtcdGrpcOnly, Store::T4];
-    let fast = |name| move |store| measured.kubernetes(store, name);
-    let idle = |title: &str, name| -> Option<Vec<String>> {
-        let cell = |setup| switch::figure(&measured.k3s_switch, setup, name).map(show);
-        let ours = format!("{} ({})", cell(Setup::Durable)?, cell(Setup::LowWear)?);
-        Some(vec![title.to_owned(), ours, cell(Setup::Before)?, cell(Setup::Etcd)?, cell(Setup::T4)?])
-    };
-    let rows = [
-        idle("Idle: GB written a day", "gb_per_day")?,
-        idle("Idle: flushes a minute", "flushes_per_minute")?,
-        row("Updates a second, 32 writers on a fast disk", &stores, fast("update_rate"))?,
-        row("Objects listed a second", &stores, fast("list_rate"))?,
+    let task = |load, figure| SETUPS.map(|setup| measured.apiserver(load, setup, figure));
+    let figures = [
+        ("16 clients: Deployments created a second", task(CREATE, "many_rate")),
+        ("Their slowest request, s", task(CREATE, "many_slowest_s")),
+        ("One client: Deployments created a second", task(CREATE, "one_rate")),
+        ("The same during an image pull", task(CREATE, "pull_rate")),
+        ("From a power cut to a ready API server, with 30 MB, s", task(START, "ready_30_s")),
     ];
-    Some(markdown(&["", "Bramble (with `--low-wear`)", "SQLite", "etcd", "t4"], 1, &rows))
+    let mut rows = Vec::new();
+    for (title, cells) in figures {
+        rows.push(std::iter::once(Some(title.to_owned())).chain(cells.map(|cell| cell.map(show))).collect::<Option<_>>()?);
+    }
+    let header = Vec::from_iter(std::iter::once("").chain(SETUPS.map(Setup::title)));
+    Some(markdown(&header, 1, &rows))
 }
 
 pub fn kubernetes(measured: &Measured) -> Option<String> {
@@ -153,8 +154,6 @@ pub fn k3s_switch(samples: &Samples) -> Option<String> {
         row("Survives a 60 s pause of the store", "survives_pause", yes_or_no)?,
         row("Largest object, KiB", "largest_object_kib", show)?,
         row("Idle: Kubernetes' writes a minute", "revisions_per_minute", show)?,
-        row("Idle: flushes a minute", "flushes_per_minute", show)?,
-        row("Idle: GB a day", "gb_per_day", show)?,
         row("Idle: GB a day in whole 16 KiB pages", "page_gb_per_day", show)?,
     ];
     let header: Vec<&str> = std::iter::once("").chain(setups.iter().map(|setup| setup.title())).collect();

@@ -1,12 +1,13 @@
 //! The settings of the store and of the control plane, before and after a switch.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::store::Store;
 use crate::support::kubernetes::control_plane::{self, ControlPlane};
 use crate::support::measure::slow_volume::SlowVolume;
 use crate::support::server::{Builder, KineDriver};
-use crate::support::wait::until;
+use crate::support::wait::until_within;
 use crate::support::{Security, Server};
 use crate::wear::{Instance, LAZYTIME, NOATIME};
 
@@ -18,6 +19,9 @@ const DEFAULT_ELECTION_ENV: &str =
 
 /// The limit that a switch sets, so that every object that kine accepted still fits.
 const MAX_REQUEST_BYTES: &str = "--max-request-bytes=2101248";
+
+/// kine rewrites its whole SQLite database at each start.
+const KINE_START_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The configuration of a single k3s server.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,7 +40,7 @@ pub enum Setup {
 
 impl Setup {
     /// All setups, in the order of the table's columns.
-    pub const ALL: [Setup; 5] = [Setup::Before, Setup::Etcd, Setup::T4, Setup::LowWear, Setup::Durable];
+    pub const ALL: [Setup; 5] = [Setup::LowWear, Setup::Durable, Setup::Before, Setup::Etcd, Setup::T4];
 
     /// The name of the load in the samples.
     pub fn load(self) -> &'static str {
@@ -49,14 +53,14 @@ impl Setup {
         }
     }
 
-    /// The heading of the setup's column.
+    /// The setup's name in tables and charts.
     pub fn title(self) -> &'static str {
         match self {
-            Setup::Before => "Before: SQLite",
-            Setup::Etcd => "Before: etcd",
-            Setup::T4 => "Before: t4",
-            Setup::LowWear => "`switch --tls --low-wear`",
-            Setup::Durable => "`switch --yes`",
+            Setup::Before => "SQLite",
+            Setup::Etcd => "etcd",
+            Setup::T4 => "t4",
+            Setup::LowWear => "Bramble",
+            Setup::Durable => "Bramble, all synced",
         }
     }
 
@@ -155,7 +159,7 @@ fn start_kine(builder: Builder, driver: KineDriver) -> Server {
 
 fn spawn_kine(server: &mut Server) {
     server.spawn();
-    until("kine's socket", || kine_socket(server).exists().then_some(()));
+    until_within("kine's socket", KINE_START_TIMEOUT, Duration::from_millis(10), || kine_socket(server).exists().then_some(()));
 }
 
 fn kine_socket(server: &Server) -> PathBuf {

@@ -1,0 +1,91 @@
+//! The blocks that are bar charts.
+
+use super::chart::{self, Bar, Panel, Scale};
+use super::tables::with_provenance;
+use super::{Measured, reports};
+use crate::apiserver::{self, CREATE, LIMIT, START};
+use crate::bad_board::{self, Case};
+use crate::results;
+use crate::samples::Samples;
+use crate::store::Store;
+use crate::table::show;
+use crate::wear::switch::{self, Setup};
+
+/// The rates and latencies at kube-apiserver.
+pub fn requests(measured: &Measured) -> Option<String> {
+    let task = |title, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(CREATE, setup, figure));
+    let mut many = task("16 clients: Deployments a second (more is better)", "many_rate")?;
+    let value = measured.apiserver(LIMIT, Setup::LowWear, "many_rate")?;
+    many.bars.push(Bar { label: "The limit: no card", value, is_bramble: false });
+    let panels = [
+        many,
+        task("Their slowest request, in seconds (less is better)", "many_slowest_s")?,
+        task("One client: Deployments a second", "one_rate")?,
+        task("One client during an image pull: Deployments a second", "pull_rate")?,
+        task("Its slowest request, in seconds", "pull_slowest_s")?,
+    ];
+    with_provenance(&image("requests", &panels, Scale::PerPanel), apiserver::NAME, &measured.apiserver)
+}
+
+/// The time from a power cut to a ready kube-apiserver.
+pub fn start(measured: &Measured) -> Option<String> {
+    let task = |title, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(START, setup, figure));
+    let panels = [
+        task("Seconds until kube-apiserver is ready, with 30 MB (less is better)", "ready_30_s")?,
+        task("With 300 MB", "ready_300_s")?,
+    ];
+    with_provenance(&image("start", &panels, Scale::Shared), apiserver::NAME, &measured.apiserver)
+}
+
+pub fn idle_wear(samples: &Samples) -> Option<String> {
+    let panels = [
+        idle(samples, "GB a day that an idle control plane writes (less is better)", "gb_per_day")?,
+        idle(samples, "Flushes a minute", "flushes_per_minute")?,
+    ];
+    with_provenance(&image("switch", &panels, Scale::PerPanel), switch::NAME, samples)
+}
+
+pub fn idle_memory(samples: &Samples) -> Option<String> {
+    let panels = [
+        idle(samples, "The store's resident memory, in MB (less is better)", "rss_mb")?,
+        idle(samples, "The part that the kernel cannot evict (anonymous memory)", "anonymous_mb")?,
+    ];
+    with_provenance(&image("memory", &panels, Scale::Shared), switch::NAME, samples)
+}
+
+/// The longest outage of each event, whether it hits the leader or a follower.
+pub fn outages() -> Option<String> {
+    let report = reports::read(bad_board::NAME)?;
+    let mut panels = Vec::new();
+    for follower in Case::all().filter(|case| !case.is_leader) {
+        let bar = |(column, store): (usize, Store)| {
+            let outage = |case| reports::bad_board_cells(&report, case, bad_board::FIGURES[0])?.nth(column)?.parse().ok();
+            let value = Case::all().filter(|case| case.event == follower.event).filter_map(outage).reduce(f64::max)?;
+            Some(Bar { label: store.name(), value, is_bramble: store == Store::Bramble })
+        };
+        let bars = [Store::Bramble, Store::Etcd].into_iter().enumerate().filter_map(bar).collect();
+        panels.push(Panel { title: follower.title(), bars });
+    }
+    Some(format!("{}\n{}", image("bad-board", &panels, Scale::Shared), reports::bad_board_provenance(&report)?))
+}
+
+fn idle(samples: &Samples, title: &'static str, figure: &str) -> Option<Panel> {
+    by_setup(title, &switch::measured(samples), |setup| switch::figure(samples, setup, figure))
+}
+
+fn by_setup(title: &'static str, setups: &[Setup], figure: impl Fn(Setup) -> Option<f64>) -> Option<Panel> {
+    let bar =
+        |setup: &Setup| Some(Bar { label: setup.title(), value: figure(*setup)?, is_bramble: setup.store() == Store::Bramble });
+    Some(Panel { title, bars: setups.iter().map(bar).collect::<Option<_>>()? })
+}
+
+/// Writes the chart, and returns its Markdown. The alternative text has the figures, for those who read the page in a terminal.
+fn image(name: &str, panels: &[Panel], scale: Scale) -> String {
+    let path = results::document(&format!("docs/img/{name}.svg"));
+    chart::draw(&path, panels, scale).unwrap_or_else(|error| panic!("cannot draw {}: {error}", path.display()));
+    let describe = |panel: &Panel| {
+        let bars = Vec::from_iter(panel.bars.iter().map(|bar| format!("{} {}", bar.label, show(bar.value))));
+        format!("{}: {}.", panel.title, bars.join("; "))
+    };
+    format!("![{}](img/{name}.svg)\n", Vec::from_iter(panels.iter().map(describe)).join("\n"))
+}
