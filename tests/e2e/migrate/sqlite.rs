@@ -51,8 +51,8 @@ fn report_has_the_counts_and_the_next_step() {
 
     server.restart();
     let all = server.client().call(&everything());
-    let leases = server.client().call(&LeaseLeasesRequest {}).leases.len();
-    let counts = format!("{} keys and {leases} leases at revision {}", all.count, all.revision());
+    assert_eq!(server.client().call(&LeaseLeasesRequest {}).leases.len(), 1);
+    let counts = format!("{} keys and 1 lease at revision {}", all.count, all.revision());
     for part in ["Source: kine SQLite database", &format!("Contents: {counts}, compacted at "), "has no -wal file", "Next: "] {
         assert!(dry_run.contains(part) && real.success().contains(part), "{part:?} in\n{dry_run}{}", real.text());
     }
