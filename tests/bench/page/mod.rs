@@ -32,8 +32,8 @@ struct Measured {
 
 /// Each method returns the median of a figure, or `None` if it was not measured.
 impl Measured {
-    fn apiserver(&self, load: &str, setup: wear::switch::Setup, figure: &str) -> Option<f64> {
-        self.apiserver.median(load, Generator::Kube, setup.store(), figure)
+    fn apiserver(&self, load: &str, store: Store, figure: &str) -> Option<f64> {
+        self.apiserver.median(load, Generator::Kube, store, figure)
     }
 
     fn kubernetes(&self, store: Store, figure: &str) -> Option<f64> {

@@ -13,9 +13,9 @@ use crate::wear::switch::{self, Setup};
 
 /// The rates and latencies at kube-apiserver.
 pub fn requests(measured: &Measured) -> Option<String> {
-    let task = |title, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(CREATE, setup, figure));
+    let task = |title, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(CREATE, setup.store(), figure));
     let mut many = task("16 clients: Deployments a second (more is better)", "many_rate")?;
-    let value = measured.apiserver(LIMIT, Setup::LowWear, "many_rate")?;
+    let value = measured.apiserver(LIMIT, Store::Bramble, "many_rate")?;
     many.bars.push(Bar { label: "The limit: no card", value, is_bramble: false });
     let panels = [
         many,
@@ -29,7 +29,7 @@ pub fn requests(measured: &Measured) -> Option<String> {
 
 /// The time from a power cut to a ready kube-apiserver.
 pub fn start(measured: &Measured) -> Option<String> {
-    let task = |title, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(START, setup, figure));
+    let task = |title, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(START, setup.store(), figure));
     let panels = [
         task("Seconds until kube-apiserver is ready, with 30 MB (less is better)", "ready_30_s")?,
         task("With 300 MB", "ready_300_s")?,

@@ -28,20 +28,15 @@ pub fn with_provenance(table: &str, benchmark: &str, samples: &Samples) -> Optio
 
 /// The README's comparison with k3s's own stores.
 pub fn headline(measured: &Measured) -> Option<String> {
-    let task = |load, figure| SETUPS.map(|setup| measured.apiserver(load, setup, figure));
-    let figures = [
-        ("16 clients: Deployments created a second", task(CREATE, "many_rate")),
-        ("Their slowest request, s", task(CREATE, "many_slowest_s")),
-        ("One client: Deployments created a second", task(CREATE, "one_rate")),
-        ("The same during an image pull", task(CREATE, "pull_rate")),
-        ("From a power cut to a ready API server, with 30 MB, s", task(START, "ready_30_s")),
+    let rows = [
+        ("16 clients: Deployments created a second", CREATE, "many_rate"),
+        ("Their slowest request, s", CREATE, "many_slowest_s"),
+        ("One client: Deployments created a second", CREATE, "one_rate"),
+        ("The same during an image pull", CREATE, "pull_rate"),
+        ("From a power cut to a ready API server, with 30 MB, s", START, "ready_30_s"),
     ];
-    let mut rows = Vec::new();
-    for (title, cells) in figures {
-        rows.push(std::iter::once(Some(title.to_owned())).chain(cells.map(|cell| cell.map(show))).collect::<Option<_>>()?);
-    }
-    let header = Vec::from_iter(std::iter::once("").chain(SETUPS.map(Setup::title)));
-    Some(markdown(&header, 1, &rows))
+    let stores = &SETUPS.map(Setup::store);
+    by_store(stores, rows.map(|(title, load, figure)| row(title, stores, |store| measured.apiserver(load, store, figure))))
 }
 
 pub fn kubernetes(measured: &Measured) -> Option<String> {

@@ -55,13 +55,7 @@ impl Setup {
 
     /// The setup's name in tables and charts.
     pub fn title(self) -> &'static str {
-        match self {
-            Setup::Before => "SQLite",
-            Setup::Etcd => "etcd",
-            Setup::T4 => "t4",
-            Setup::LowWear => "Bramble",
-            Setup::Durable => "Bramble, all synced",
-        }
+        if self == Setup::Durable { "Bramble, all synced" } else { self.store().name() }
     }
 
     /// The store that k3s uses.
