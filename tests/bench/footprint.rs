@@ -107,7 +107,7 @@ pub fn median_start(server: &mut Server, revisions: i64, cold: bool) -> Duration
 
 /// Starts a stopped server and returns the time to its first linearizable response. `revisions` is
 /// the number of writes made so far, and `cold` evicts the data from the page cache first.
-pub fn start_time(server: &mut Server, revisions: i64, cold: bool) -> Duration {
+fn start_time(server: &mut Server, revisions: i64, cold: bool) -> Duration {
     if cold {
         evict(server.data_dir());
     }
