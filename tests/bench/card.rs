@@ -91,7 +91,7 @@ fn measure(scenario: Scenario, store: Store) -> Figures {
 /// Stores `count` Secrets that do not compress.
 pub fn store_random_values(server: &Server, count: usize) {
     let mut random = Random::from_seed(1);
-    let mut value = || Vec::from_iter((0..VALUE_BYTES / 8).flat_map(|_| random.next().to_le_bytes()));
+    let mut value = || random.bytes(VALUE_BYTES as usize);
     let puts = Vec::from_iter((0..count).map(|n| put(format!("/registry/secrets/default/{n:05}"), value())));
     assert!(server.client().call_all(&puts, 32).iter().all(Result::is_ok));
 }

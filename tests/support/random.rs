@@ -33,6 +33,11 @@ impl Random {
         self.0.next_u64()
     }
 
+    /// `len` bytes that do not compress.
+    pub fn bytes(&mut self, len: usize) -> Vec<u8> {
+        (0..len.div_ceil(8)).flat_map(|_| self.next().to_le_bytes()).take(len).collect()
+    }
+
     /// A number in `0..bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0.below(bound)

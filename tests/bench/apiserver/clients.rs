@@ -53,7 +53,7 @@ pub fn create_secrets(api: &Api, megabytes: Range<usize>) {
     let mut random = Random::from_seed(megabytes.end as u64);
     let count = |megabytes| megabytes * 1_000_000 / SECRET_BYTES;
     for number in count(megabytes.start)..count(megabytes.end) {
-        let release = BASE64_STANDARD.encode(Vec::from_iter((0..SECRET_BYTES / 8).flat_map(|_| random.next().to_le_bytes())));
+        let release = BASE64_STANDARD.encode(random.bytes(SECRET_BYTES));
         let response = create(&format!(r#"{{"metadata": {{"name": "release-{number}"}}, "data": {{"release": "{release}"}}}}"#));
         assert_eq!(response.status, CREATED, "{}", response.body);
     }

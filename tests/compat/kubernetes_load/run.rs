@@ -72,7 +72,7 @@ impl Run {
     /// Creates a run against a fresh `server`.
     pub fn new(settings: Settings, server: Server) -> Run {
         let mut random = Random::from_seed(settings.seed ^ 0xf111);
-        let filler: Vec<u8> = (0..FILLER / 8).flat_map(|_| random.next().to_le_bytes()).collect();
+        let filler = random.bytes(FILLER);
         Run {
             settings,
             model: Model::new(),

@@ -196,7 +196,7 @@ fn long_burst_stays_repairable_and_is_followed_by_a_backup() {
     let path = rig.member().join("anchor");
     let first = fs::read(&path).unwrap();
     let mut random = crate::support::random::Random::from_seed(1);
-    let value = Vec::from_iter((0..1 << 17).flat_map(|_| random.next().to_le_bytes()));
+    let value = random.bytes(1 << 20);
     let write_and_heal = |rig: &mut Rig, mib: usize| {
         let client = rig.server.client();
         for _ in 0..mib {

@@ -101,7 +101,7 @@ fn random_bytes(server: &Server, size: Size) {
         let mut random = Random::from_seed(7);
         for n in 0..count {
             let mut stream = dial(victim.target.addr, n).unwrap();
-            let mut garbage: Vec<u8> = (0..128).flat_map(|_| random.next().to_le_bytes()).collect();
+            let mut garbage = random.bytes(1024);
             if n % 2 == 0 {
                 // A valid TLS handshake record header.
                 garbage[..5].copy_from_slice(&[22, 3, 1, 3, 0xfb]);

@@ -30,7 +30,7 @@ fn builder(url: &str) -> Builder {
 fn fill(server: &Server, mebibytes: usize) {
     let mut random = Random::from_seed(1);
     for n in 0..mebibytes {
-        let value: Vec<u8> = (0..1 << 17).flat_map(|_| random.next().to_le_bytes()).collect();
+        let value = random.bytes(1 << 20);
         server.client().call(&put(format!("large/{n}"), value));
     }
 }
