@@ -232,7 +232,7 @@ task_remove_add() {
     check_healthy
     on laptop "bramble cluster add $(places pi3)--ssh --yes"
     check_uses_own_member pi3
-    on pi3 '! grep renew-deadline /etc/rancher/k3s/config.yaml.d/bramble.yaml'
+    on pi3 "grep renew-deadline=24s $K3S_DROP_IN && ! grep renew-deadline=30s $K3S_DROP_IN"
     cut_power pi3
     on laptop 'bramble cluster remove pi3 --ssh'
     set_up pi3
