@@ -241,10 +241,11 @@ unplug() {
     rm "$box/$1/disks/$2"
 }
 
-# mount_disk NAME DISK: plugs in a disk, and mounts it at /mnt/DISK now and at every boot.
+# mount_disk NAME DISK [DIRECTORY]: plugs in a disk, and mounts it now and at every boot. The default directory is /mnt/DISK.
 mount_disk() {
     local machine=$1
+    local directory=${3:-/mnt/$2}
     plug "$1" "$2"
-    echo "/disks/$2 /mnt/$2 ext4 noatime,nofail,noinit_itable" >>"$box/$1/etc/fstab"
-    inside sh -ec "mkdir -p /mnt/$2; systemctl daemon-reload; mount /mnt/$2"
+    echo "/disks/$2 $directory ext4 noatime,nofail,noinit_itable" >>"$box/$1/etc/fstab"
+    inside sh -ec "mkdir -p $directory; systemctl daemon-reload; mount $directory"
 }

@@ -7,7 +7,7 @@ MARKER='^<!-- not run: (.+) -->$'
 QUESTION='^(.*\? \[.*\]) (.+)$'
 # No scenario decrypts, so its secret key is not kept.
 AGE_RECIPIENT=age1vf89wgqj746e8xnkwrsrhqf8wwfr5uj86552csv2v367vjfjr4sqal0er8
-VOLUME_FILE=/var/lib/rancher/k3s/storage/shop/photo
+VOLUME_FILE=/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo
 blocks_run=0
 blocks_marked=0
 # A sed script that adapts the example values of the current section.
@@ -65,20 +65,99 @@ make_mistakes() {
     kubectl delete namespace shop
 }
 
+# The device lasts until the next boot.
+plug_usb_disk() {
+    plug pi1 usb
+    as_root pi1 cp -a /disks/usb /dev/sda1
+}
+
+check_is_healthy() {
+    until_true "pi1 is healthy" status_is pi1 '.health == "healthy"'
+}
+
+# prepare_board BOARD DISK: a new card with the package, and the disk at /mnt/usb.
+prepare_board() {
+    new_cards "$1"
+    mount_disk "$1" "$2" /mnt/usb
+}
+
+# repeat_on BOARD HEADING [SED_SCRIPT]: runs the `sh` blocks of that section of the guide, as the script changes them.
+repeat_on() {
+    on "$1" "$(sed -n "/^#* $2\$/,/^#/p" "$here/../../docs/guide.md" | sed -n '/^```sh$/,/^```$/p' | sed "/^\`/d; ${3:-}")"
+}
+
+# finish_new_card BOARD: takes the steps after `cluster replace`.
+finish_new_card() {
+    tr -d '\r' <"$box/output" >"$box/printed"
+    repeat_on "$1" 'If the card dies'
+    on "$1" "sudo cmp /etc/debian_version $VOLUME_FILE"
+    supply_prerequisites "$1"
+    install_as_printed "$1"
+    check_three_boards
+    as_root "$1" k3s kubectl get configmap before-new-card still-works
+}
+
+check_restored_file() {
+    on pi1 "sudo cmp /etc/debian_version /mnt/usb/restored$VOLUME_FILE; sudo rm -r /mnt/usb/restored"
+}
+
+# Damages the newest backup, and repeats the last typed line.
+check_dry_run_finds_damage() {
+    local backup
+    on pi1 'sudo bramble backup'
+    backup=$(grep -om1 '/mnt/[^ ]*\.db\.gz' "$box/output")
+    as_root pi1 dd if=/dev/zero of="$backup" bs=100 seek=100 count=1 conv=notrunc status=none
+    on pi1 'bash line'
+    said '^Skipping the damaged backup'
+    on pi1 'sudo bramble backup; bash line'
+    ! grep Skipping "$box/output" || fail "a new backup should take the place of the damaged one"
+}
+
+check_three_boards() {
+    local board
+    for board in "${SERVERS[@]}"; do
+        until_true "$board is healthy" status_is "$board" '.health == "healthy" and .k3s == "switched" and .failureTolerance == 1'
+    done
+}
+
 # prepare_section PAGE#HEADING: brings about the situation that the section describes.
 prepare_section() {
     adaptation=
     case $1 in
-    'guide#3. Send the backups to the USB disk')
-        plug pi1 usb
-        as_root pi1 cp -a /disks/usb /dev/sda1
-        ;;
+    'guide#3. Send the backups to the USB disk') plug_usb_disk ;;
     'guide#If the card dies')
         save_object before-new-card
         flash_for_manual
         install_package pi1
         mount_disk pi1 usb
         ;;
+    'guide#When something is wrong')
+        reboot_board pi1
+        reports pi1 backup-failing
+        plug_usb_disk
+        ;;
+    'guide#After a power cut')
+        cut_power pi1
+        switch_on pi1
+        plug_usb_disk
+        on pi1 'sudo mount /mnt/usb; sudo systemctl start k3s; sudo bramble backup'
+        check_is_healthy
+        ;;
+    'guide#Prepare the new boards')
+        prepare_board pi2 usb2
+        prepare_board pi3 usb3
+        ;;
+    'guide#Start k3s on the new boards')
+        tr -d '\r' <"$box/output" >"$box/printed"
+        supply_prerequisites pi2 pi3
+        install_as_printed pi2 pi3
+        ;;
+    'guide#While a board is off')
+        cut_power pi2
+        reports pi1 member-down
+        ;;
+    'guide#If one card of three dies') prepare_board pi2 usb2 ;;
+    'guide#If that card held the directory') prepare_board pi1 usb ;;
     'status#A store in memory')
         flash laptop
         echo "$(address pi1) pi1" >>"$box/laptop/etc/hosts"
@@ -137,6 +216,24 @@ check_section() {
         on pi1 'sudo systemctl restart k3s'
         kubectl get configmap before-damage
         ;;
+    'guide#When something is wrong') check_is_healthy ;;
+    'guide#Bring a file back')
+        check_restored_file
+        repeat_on pi1 'Bring a file back' "s/photo/'*_shop_data'/"
+        check_restored_file
+        ;;
+    'guide#Check today that it would work') check_dry_run_finds_damage ;;
+    'guide#Start k3s on the new boards')
+        as_root pi2 install -D /etc/debian_version $VOLUME_FILE
+        repeat_on pi2 'Back the files up every night' /urandom/d
+        check_three_boards
+        ;;
+    'guide#While a board is off')
+        switch_on pi2
+        check_three_boards
+        ;;
+    'guide#If one card of three dies') finish_new_card pi2 ;;
+    'guide#If that card held the directory') finish_new_card pi1 ;;
     'guide#Keep the volume of a deleted claim') kubectl get pv shop | grep Retain ;;
     'guide#Revert an edit') kubectl -n shop get deployment web -o wide | grep nginx ;;
     'recovery#Rewind the whole store')
@@ -156,7 +253,7 @@ type_command() {
     local host=pi1
     local answers=${*:2}
     [[ $1 != ssh\ * ]] || host=laptop
-    sed "$adaptation" <<<"$1" | tee "$box/$host/home/pi/line" | sed "s/^/$host\$ /"
+    sed "s/192\.168\.1\./10.77.1./g; $adaptation" <<<"$1" | tee "$box/$host/home/pi/line" | sed "s/^/$host\$ /"
     # The transcript omits the ssh line, and the echo of the answers.
     attempt $host "printf '%s\n' ${answers:-y} | ssh -qtt localhost 'stty cols 100; bash -eo pipefail line'" | sed -E '1d; /^ +[a-z]\r$/d' ||
         fail_with_output "this should succeed: $1"
@@ -232,12 +329,12 @@ run_block() {
     esac
 }
 
-# follow_page FILE: the path starts at the repository's root.
+# follow_page FILE [SED_SCRIPT]: the path starts at the repository's root. The script selects a part of the page.
 follow_page() {
     local lines line page
     local block=() previous='' reason='' section=''
     page=$(basename "$1" .md)
-    mapfile -t lines < <(sed 's/^ *//' "$here/../../$1")
+    mapfile -t lines < <(sed "s/^ *//; ${2:-}" "$here/../../$1")
     for line in "${lines[@]}"; do
         if ((${#block[@]})) && [ "$line" != '```' ]; then
             block+=("$line")
@@ -285,9 +382,10 @@ check_sections_exist() {
 
 # The README meets a running k3s, and the guide a new card. Neither needs kine.
 scenario_manual() {
+    local three_boards='/^## Grow to three boards/,$'
     local page
     : >"$box/expected"
-    rm -f "$box/state/usb.disk"
+    rm -f "$box"/state/usb*.disk
     flash_for_manual flash_prepared
     mount_disk pi1 usb
     configure_k3s 'cluster-init: true'
@@ -299,10 +397,14 @@ scenario_manual() {
     flash_for_manual
     # This is Kubernetes's default. The stand-in would compact every 5 s.
     configure_k3s 'kube-apiserver-arg: [etcd-compaction-interval=5m]'
-    for page in guide tutorial status recovery backups; do
+    follow_page docs/guide.md "$three_boards d"
+    for page in tutorial status recovery backups; do
         follow_page "docs/$page.md"
     done
-    check_sections_exist
     check_page_address
+    # The other pages need a single board, and their settings are not the guide's.
+    on pi1 "sudo sed -i '/^ETCD_/d' /etc/default/bramble; sudo systemctl restart bramble k3s"
+    follow_page docs/guide.md "$three_boards !d"
+    check_sections_exist
     echo "ok: $blocks_run blocks have run, and $blocks_marked are marked"
 }
