@@ -101,16 +101,17 @@ check_restored_file() {
     on pi1 "sudo cmp /etc/debian_version /mnt/usb/restored$VOLUME_FILE; sudo rm -r /mnt/usb/restored"
 }
 
-# Damages the newest backup, and repeats the last typed line.
-check_dry_run_finds_damage() {
-    local backup
+# check_finds_damage SUFFIX: damages the files of a new chain that end in this way, and repeats the last typed line.
+check_finds_damage() {
+    local chain
     on pi1 'sudo bramble backup'
-    backup=$(grep -om1 '/mnt/[^ ]*\.db\.gz' "$box/output")
-    as_root pi1 dd if=/dev/zero of="$backup" bs=100 seek=100 count=1 conv=notrunc status=none
+    chain=$(grep -om1 '/mnt/[^ .]*' "$box/output")
     on pi1 'bash line'
-    said '^Skipping the damaged backup'
-    on pi1 'sudo bramble backup; bash line'
-    ! grep Skipping "$box/output" || fail "a new backup should take the place of the damaged one"
+    ! grep Warning "$box/output" || fail "a new backup should cause no warning"
+    save_object "damaged-$SECONDS"
+    as_root pi1 sh -c "truncate --no-create --size=-20 $chain$1"
+    attempt pi1 'bash line' || true
+    said "^(Warning|Error).*$chain"
 }
 
 check_three_boards() {
@@ -222,7 +223,11 @@ check_section() {
         repeat_on pi1 'Bring a file back' "s/photo/'*_shop_data'/"
         check_restored_file
         ;;
-    'guide#Check today that it would work') check_dry_run_finds_damage ;;
+    'guide#Check today that it would work')
+        check_finds_damage '.log/*.gz'
+        check_finds_damage .db.gz
+        on pi1 'sudo bramble backup'
+        ;;
     'guide#Start k3s on the new boards')
         as_root pi2 install -D /etc/debian_version $VOLUME_FILE
         repeat_on pi2 'Back the files up every night' /urandom/d
