@@ -24,6 +24,7 @@ flash_for_manual() {
 #!/bin/sh
 cat /etc/rancher/k3s/k3s.yaml >/dev/null && exec k3s kubectl "$@"
 END
+    printf '#!/bin/sh\nsystemctl stop k3s\n' | install /dev/stdin "$root/usr/local/bin/k3s-killall.sh"
     # The board has no route out.
     install /dev/stdin "$root/usr/local/bin/curl" <<'END'
 #!/bin/sh
@@ -83,7 +84,11 @@ prepare_board() {
 
 # repeat_on BOARD HEADING [SED_SCRIPT]: runs the `sh` blocks of that section of the guide, as the script changes them.
 repeat_on() {
-    on "$1" "$(sed -n "/^#* $2\$/,/^#/p" "$here/../../docs/guide.md" | sed -n '/^```sh$/,/^```$/p' | sed "/^\`/d; ${3:-}")"
+    local script
+    # shellcheck disable=SC2016 # the backticks are Markdown's
+    script=$(sed -n "/^#* $2\$/,/^#/p" "$here/../../docs/guide.md" | sed -n '/^```sh$/,/^```$/p' | sed "/^\`/d; ${3:-}")
+    [ -n "$script" ] || fail "the guide should have commands under: $2"
+    on "$1" "$script"
 }
 
 # finish_new_card BOARD: takes the steps after `cluster replace`.
@@ -212,6 +217,16 @@ check_section() {
         fails pi1 'sudo bramble k3s status' 'memory cgroup'
         follow_installer pi1
         kubectl get configmap before-new-card
+        # Beside k3s, the recipe must keep newer files.
+        as_root pi1 sh -c "echo newer >$VOLUME_FILE"
+        repeat_on pi1 'If the card dies' 's/$/ || true/'
+        on pi1 "sudo grep newer $VOLUME_FILE; sudo cp /etc/debian_version $VOLUME_FILE"
+        ;;
+    'guide#Replace a card that still works') on pi1 'sudo systemctl start k3s' ;;
+    'guide#3. Send the backups to the USB disk')
+        repeat_on pi1 "${1#*#}" '/fstab/!d'
+        repeat_on pi1 "${1#*#}" '/fstab/!d; s/usb/usb2/g; s/sda1/sdz1/'
+        [ "$(grep -c /mnt/usb "$box/pi1/etc/fstab")" = 1 ] || fail "a repeated or mistyped line should add nothing to fstab"
         ;;
     'recovery#Restore a board')
         on pi1 'sudo systemctl restart k3s'
