@@ -5,7 +5,7 @@ BENCH_PROFILE = $(if $(filter profile,$(NAME)),profiled,release)
 BENCH_BIN = $(abspath $(or $(AT),$(TARGET_DIR)/$(STATIC_TARGET)/$(BENCH_PROFILE)/bramble))
 MEASURED = $(filter-out list page,$(or $(NAME),throughput))
 # The last change of the product, so that committing a result causes no rebuild.
-SOURCES = src Cargo.toml Cargo.lock
+SOURCES = src systemd cross .cargo Cargo.toml Cargo.lock
 SOURCE_COMMIT = $(shell git log -1 --format=%h -- $(SOURCES))$(if $(shell git status --porcelain -- $(SOURCES)),-changed)
 KUBE_ORACLE = $(if $(filter apiserver wear k3s-switch bad-board%,$(NAME)),oracle-kube)
 bench: toolchain oracle $(if $(KUBE_BIN),,$(KUBE_ORACLE)) ## Run a benchmark beside etcd: NAME=throughput, ... (NAME=list: list them)
