@@ -76,6 +76,8 @@ task_k3s_released() {
     on pi1 "sudo mkdir -p /etc/rancher/k3s; echo 'kube-scheduler-arg: [v=2]' | sudo tee /etc/rancher/k3s/config.yaml; $INSTALL_K3S"
     on pi1 'sudo bramble k3s switch --yes; sudo bramble backup /mnt/usb; sudo k3s rotate-keys'
     create_objects shop 50
+    # Bramble recognises Kubernetes by this namespace, which only an API server would create.
+    on pi1 'sudo k3s etcdctl put /registry/namespaces/kube-system {}'
     package=current
     install_package pi1
     check_healthy
