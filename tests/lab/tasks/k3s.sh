@@ -149,8 +149,9 @@ task_k3s_playbook() {
 # A restore goes back to before a rotation of the encryption key.
 task_k3s_rotation() {
     on pi1 'sudo bramble snapshot save before.db; sudo bramble restore before.db --dry-run'
-    ! grep -q Renaming "$box/output" || fail_with_output "without a rotation, k3s should keep its files"
+    ! grep -q before-restore "$box/output" || fail_with_output "without a rotation, k3s should keep its files"
     on pi1 'sudo k3s rotate-keys; sudo bramble restore before.db --yes'
+    said before-restore
     follow pi1 'sudo systemctl restart k3s'
     check_closed
     # A rotation of the token changes the file first, and restarts nothing.
