@@ -147,12 +147,12 @@ inside sh -c 'ls /var/lib/bramble-backups/*.db.gz' >/dev/null || fail "a purge s
 echo "ok: a purge keeps only the backups"
 
 # The service and two plain processes form a cluster. The service's files are overwritten while it runs.
-inside sh -ec 'cluster=pi1=http://127.0.0.1:2380,pi2=http://127.0.0.2:2380,pi3=http://127.0.0.3:2380
+inside sh -ec 'cluster=pi1=http://127.0.0.1:2380,pi2=http://127.0.0.2:12380,pi3=http://127.0.0.3:12380
     dpkg -x /bramble.deb /root/unpacked
     for n in 2 3; do
         systemd-run --quiet --unit=pi$n /root/unpacked/usr/bin/bramble --name=pi$n --data-dir=/root/pi$n --initial-cluster=$cluster \
             --listen-client-urls=http://127.0.0.$n:12379 --advertise-client-urls=http://127.0.0.$n:12379 \
-            --listen-peer-urls=http://127.0.0.$n:2380 --initial-advertise-peer-urls=http://127.0.0.$n:2380
+            --listen-peer-urls=http://127.0.0.$n:12380 --initial-advertise-peer-urls=http://127.0.0.$n:12380
     done
     mkdir -p /run/systemd/system/bramble.service.d
     printf "[Service]\nEnvironment=%s %s %s\n" ETCD_NAME=pi1 "ETCD_INITIAL_CLUSTER=$cluster ETCD_SCRUB_INTERVAL=2s" \
