@@ -20,7 +20,10 @@ for destination in "${destinations[@]}"; do
     case $destination in
     directory) ;;
     seaweedfs) command -v "${WEED:-weed}" >/dev/null || fail "install SeaweedFS, or set WEED" ;;
-    rclone) rclone=$(command -v "${RCLONE:-rclone}") || fail "install rclone, or set RCLONE" ;;
+    rclone)
+        rclone=$(command -v "${RCLONE:-rclone}") || fail "install rclone, or set RCLONE"
+        [[ $("$rclone" serve s3 --help 2>&1) == *--auth-key* ]] || fail "$rclone cannot serve S3: set RCLONE to a newer one"
+        ;;
     *) fail "unknown destination $destination: use directory, seaweedfs or rclone" ;;
     esac
 done
