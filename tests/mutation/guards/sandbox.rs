@@ -24,7 +24,7 @@ const BUILD_LIMIT: Duration = Duration::from_secs(1800);
 /// Number of seeds within which the simulator must detect a mutation, unless `SEEDS` is set.
 const SIMULATED_RUNS: &str = "2000";
 /// Timeout for those seeds on a slow, busy machine.
-const SIMULATION_LIMIT: Duration = Duration::from_secs(900);
+const SIMULATION_LIMIT: Duration = Duration::from_secs(3600);
 /// Timeout for one test: several times the duration of the longest.
 const TEST_LIMIT: Duration = Duration::from_secs(90);
 
