@@ -461,7 +461,7 @@ kill_rollback() {
     step=$(sed '/^Waiting for k3s/q' "$box/output" | grep -c '^step: ')
     while check_uses "$1" && write_key && killed $((++step)) switch --wait 2; do
         ((step % 2)) || resume_services
-        ! attempt pi1 "$SWITCH --wait 2" >/dev/null || fail "k3s should not become ready"
+        ! attempt_after_kill "$SWITCH --wait 2" || fail "k3s should not become ready"
         said 'own datastore again'
         check_is_finished
         forget_old_stores
@@ -477,9 +477,18 @@ scenario_kill_rollback_etcd() {
     kill_rollback etcd
 }
 
+# attempt_after_kill COMMAND_LINE: a killed command may just have started k3s, whose stop then interrupts kine's first transaction.
+# A switch must refuse that database, and start k3s on it again. The owner then repeats the command.
+attempt_after_kill() {
+    ! attempt pi1 "$1" >/dev/null || return 0
+    grep -q 'hot rollback journal' "$box/output" || return 1
+    check_uses sqlite
+    attempt pi1 "$1" >/dev/null
+}
+
 # quietly COMMAND_LINE: prints the output only if it fails.
 quietly() {
-    attempt pi1 "$1" >/dev/null || fail "this should succeed: $1: $(cat "$box/output")"
+    attempt_after_kill "$1" || fail "this should succeed: $1: $(cat "$box/output")"
 }
 
 # The card is too small for every store that the rounds move aside.
