@@ -273,7 +273,7 @@ type_command() {
     local host=pi1
     local answers=${*:2}
     [[ $1 != ssh\ * ]] || host=laptop
-    sed "s/192\.168\.1\./10.77.1./g; $adaptation" <<<"$1" | tee "$box/$host/home/pi/line" | sed "s/^/$host\$ /"
+    sed "$adaptation" <<<"${1//192.168.1./10.77.1.}" | tee "$box/$host/home/pi/line" | sed "s/^/$host\$ /"
     # The transcript omits the ssh line, and the echo of the answers.
     attempt $host "printf '%s\n' ${answers:-y} | ssh -qtt localhost 'stty cols 100; bash -eo pipefail line'" | sed -E '1d; /^ +[a-z]\r$/d' ||
         fail_with_output "this should succeed: $1"
