@@ -26,6 +26,8 @@ pub const NAME: &str = "apiserver";
 pub const CREATE: &str = "create";
 /// The same with Bramble's data in memory, so that kube-apiserver is the limit.
 pub const LIMIT: &str = "limit";
+/// The load that creates Deployments during an image pull.
+pub const PULL: &str = "pull";
 /// The load that starts after a power cut.
 pub const START: &str = "start";
 
@@ -34,6 +36,8 @@ pub const SETUPS: [Setup; 4] = [Setup::LowWear, Setup::Before, Setup::Etcd, Setu
 const CLIENTS: usize = 16;
 const WARM_UP: Duration = Duration::from_secs(2);
 const TASK_TIME: Duration = Duration::from_secs(12);
+/// One request can wait for half of [`TASK_TIME`] during a pull.
+const PULL_TIME: Duration = Duration::from_secs(30);
 const STORED_MEGABYTES: [usize; 2] = [30, 300];
 
 /// Runs the `apiserver` benchmark.
@@ -49,6 +53,7 @@ pub fn run() -> Missed {
         measure(LIMIT, Setup::LowWear, create_in_memory);
         for setup in SETUPS.into_iter().cycle().skip(round).take(SETUPS.len()) {
             measure(CREATE, setup, create_on_card);
+            measure(PULL, setup, create_during_pull);
             measure(START, setup, start_after_power_cut);
         }
     }
@@ -64,7 +69,7 @@ fn missed_targets(samples: &Samples) -> Missed {
         at_least("16 clients, share of the limit", share, targets::SHARE_OF_APISERVER_LIMIT),
         at_most("their slowest request, times etcd's", versus(CREATE, Store::Etcd, "many_slowest_s"), targets::SLOWEST_FACTOR),
         at_least("one client, times etcd's rate", versus(CREATE, Store::Etcd, "one_rate"), targets::ONE_CLIENT_FACTOR),
-        at_least("the same beside a pull", versus(CREATE, Store::Etcd, "pull_rate"), targets::ONE_CLIENT_FACTOR),
+        at_least("the same beside a pull", versus(PULL, Store::Etcd, "pull_rate"), targets::ONE_CLIENT_FACTOR),
     ];
     for megabytes in STORED_MEGABYTES {
         for (store, factor) in [(Store::Etcd, 1.0), (Store::Kine, targets::START_FACTOR_OF_SQLITE)] {
@@ -104,11 +109,16 @@ fn create_in_memory(setup: Setup) -> Figures {
 fn create_on_card(setup: Setup) -> Figures {
     let card = Card::mount(setup.mount_options());
     let (_server, plane) = start(setup, card.path());
-    card.at_its_speed(|| {
-        let mut figures = create(&plane);
-        figures.extend(card.during_image_pull(|| clients::create_deployments(&plane.api(), "pull", 1, TASK_TIME)));
-        figures
-    })
+    card.at_its_speed(|| create(&plane))
+}
+
+/// Uses a new store, because one that defers its writes would still be paying for an earlier task.
+fn create_during_pull(setup: Setup) -> Figures {
+    let card = Card::mount(setup.mount_options());
+    let (_server, plane) = start(setup, card.path());
+    let api = plane.api();
+    clients::create_deployments(&api, "warm-up", 1, WARM_UP);
+    card.at_its_speed(|| card.during_image_pull(|| clients::create_deployments(&api, "pull", 1, PULL_TIME)))
 }
 
 fn start_after_power_cut(setup: Setup) -> Figures {

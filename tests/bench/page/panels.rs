@@ -3,7 +3,7 @@
 use super::chart::{self, Bar, Panel, Scale};
 use super::tables::with_provenance;
 use super::{Measured, reports};
-use crate::apiserver::{self, CREATE, LIMIT, START};
+use crate::apiserver::{self, CREATE, LIMIT, PULL, START};
 use crate::bad_board::{self, Case};
 use crate::results;
 use crate::samples::Samples;
@@ -13,16 +13,16 @@ use crate::wear::switch::{self, Setup};
 
 /// The rates and latencies at kube-apiserver.
 pub fn requests(measured: &Measured) -> Option<String> {
-    let task = |title, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(CREATE, setup.store(), figure));
-    let mut many = task("16 clients: Deployments a second (more is better)", "many_rate")?;
+    let task = |title, load, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(load, setup.store(), figure));
+    let mut many = task("16 clients: Deployments a second (more is better)", CREATE, "many_rate")?;
     let value = measured.apiserver(LIMIT, Store::Bramble, "many_rate")?;
     many.bars.push(Bar { label: "The limit: no card", value, is_bramble: false });
     let panels = [
         many,
-        task("Their slowest request, in seconds (less is better)", "many_slowest_s")?,
-        task("One client: Deployments a second", "one_rate")?,
-        task("One client during an image pull: Deployments a second", "pull_rate")?,
-        task("Its slowest request, in seconds", "pull_slowest_s")?,
+        task("Their slowest request, in seconds (less is better)", CREATE, "many_slowest_s")?,
+        task("One client: Deployments a second", CREATE, "one_rate")?,
+        task("One client during an image pull: Deployments a second", PULL, "pull_rate")?,
+        task("Its slowest request, in seconds", PULL, "pull_slowest_s")?,
     ];
     with_provenance(&image("requests", &panels, Scale::PerPanel), apiserver::NAME, &measured.apiserver)
 }

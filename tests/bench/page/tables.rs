@@ -1,7 +1,7 @@
 //! The blocks that are computed from samples.
 
 use super::{Measured, markdown, provenance};
-use crate::apiserver::{CREATE, SETUPS, START};
+use crate::apiserver::{CREATE, PULL, SETUPS, START};
 use crate::card::{self, Scenario};
 use crate::samples::{Generator, Samples};
 use crate::store::Store;
@@ -32,7 +32,7 @@ pub fn headline(measured: &Measured) -> Option<String> {
         ("16 clients: Deployments created a second", CREATE, "many_rate"),
         ("Their slowest request, s", CREATE, "many_slowest_s"),
         ("One client: Deployments created a second", CREATE, "one_rate"),
-        ("The same during an image pull", CREATE, "pull_rate"),
+        ("The same during an image pull", PULL, "pull_rate"),
         ("From a power cut to a ready API server, with 30 MB, s", START, "ready_30_s"),
     ];
     let stores = &SETUPS.map(Setup::store);
