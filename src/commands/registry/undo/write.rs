@@ -24,8 +24,9 @@ const MAX_CALLS_IN_FLIGHT: usize = 64;
 const MAX_BYTES_IN_FLIGHT: u32 = 2 << 20;
 /// The time in which controllers see a stage's objects, and create their first Pods.
 const STAGE_PAUSE: Duration = Duration::from_secs(2);
-/// The garbage collector looks for new resources every 30 seconds.
-const DISCOVERY_PAUSE: Duration = Duration::from_secs(40);
+/// The garbage collector looks for new resources every 30 seconds. Its informer for a deleted definition keeps running, and retries
+/// with a backoff of up to 60 seconds.
+const DISCOVERY_PAUSE: Duration = Duration::from_secs(70);
 /// A card can take seconds for one sync.
 const MIN_TIMEOUT: Duration = Duration::from_secs(30);
 

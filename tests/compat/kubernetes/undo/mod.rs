@@ -26,6 +26,8 @@ const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/kubernetes/undo
 const RELEASES: [&str; 3] = ["namespace", "uninstall", "definition"];
 /// Longer than the periods of the garbage collector and of the allocators' repair.
 const OBSERVATION: Duration = Duration::from_secs(300);
+/// The time in which the garbage collector discovers a new definition.
+const DISCOVERY: Duration = Duration::from_secs(35);
 
 /// A control plane that encrypts its Secrets.
 struct Cluster {
@@ -93,11 +95,8 @@ impl Cluster {
         until("the definition", || self.plane.api().get(&format!("/apis/{group}.example.com/v1/carts")).ok());
     }
 
-    /// Installs the chart, and adds what an operator would: a Cart that the chart's Cart owns, and a Secret that this one owns.
-    fn install(&self, release: &str) {
-        self.define_carts(release);
-        self.helm(release, "install", &[CHART, "--create-namespace", "--set=tag=1"]);
-        self.helm(release, "upgrade", &[CHART, "--set=tag=2"]);
+    /// Adds what an operator would: a Cart that the main Cart owns, and a Secret that this one owns.
+    fn add_dependents(&self, release: &str) {
         let api = self.plane.api();
         let group = format!("{release}.example.com/v1");
         let owned = |owner: Value| {
@@ -109,6 +108,13 @@ impl Cluster {
         let main = api.get(&format!("{carts}/main")).unwrap();
         let child = api.create(&carts, &json!({"apiVersion": group, "kind": "Cart", "metadata": owned(main)})).unwrap();
         api.create(&format!("/api/v1/namespaces/{release}/secrets"), &json!({"metadata": owned(child)})).unwrap();
+    }
+
+    fn install(&self, release: &str) {
+        self.define_carts(release);
+        self.helm(release, "install", &[CHART, "--create-namespace", "--set=tag=1"]);
+        self.helm(release, "upgrade", &[CHART, "--set=tag=2"]);
+        self.add_dependents(release);
         self.kubectl(&format!("-n {release} create secret docker-registry pull --docker-username=a --docker-password=b"));
         self.plane.kubectl().wait_for_defaults(release);
         self.kubectl(&format!(r#"-n {release} patch serviceaccount default -p {{"imagePullSecrets":[{{"name":"pull"}}]}}"#));
@@ -202,8 +208,7 @@ fn check_three_losses(has_log: bool, provider: &str) {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| provisioner::run(&api, &kubectl, &stop));
         RELEASES.iter().for_each(|release| cluster.install(release));
-        // The garbage collector discovers the definitions.
-        sleep(Duration::from_secs(35));
+        sleep(DISCOVERY);
         let before = RELEASES.map(|release| cluster.objects(release));
         RELEASES.iter().for_each(|release| cluster.lose_and_undo(release, has_log));
         sleep(OBSERVATION);
@@ -227,6 +232,35 @@ fn chart_returns_from_the_key_history() {
 #[ignore = "takes eleven minutes, and needs Helm and the Kubernetes binaries: make soak SUITE=kube"]
 fn chart_returns_from_the_log_after_two_compactions() {
     check_three_losses(true, "secretbox");
+}
+
+/// Each definition has an informer with its own random backoff, so some of many resume late.
+#[test]
+#[ignore = "takes six minutes, and needs the Kubernetes binaries: make soak SUITE=kube"]
+fn dependents_survive_the_garbage_collectors_longest_backoff() {
+    let mut cluster = Cluster::start(false, "aescbc");
+    cluster.plane.start_controllers();
+    let api = cluster.plane.api();
+    let groups = Vec::from_iter((0..40).map(|number| format!("group{number}")));
+    for group in &groups {
+        cluster.define_carts(group);
+        api.create("/api/v1/namespaces", &json!({"metadata": {"name": group}})).unwrap();
+        let main = json!({"apiVersion": format!("{group}.example.com/v1"), "kind": "Cart", "metadata": {"name": "main"}});
+        api.create(&format!("/apis/{group}.example.com/v1/namespaces/{group}/carts"), &main).unwrap();
+        cluster.add_dependents(group);
+    }
+    let secrets = || items(&api.get("/api/v1/secrets?fieldSelector=metadata.name=owned").unwrap()).len();
+    sleep(DISCOVERY);
+    let revision = cluster.server.client().call(&key("a")).revision();
+    cluster.kubectl("delete crd --all");
+    // The backoff reaches its cap.
+    sleep(Duration::from_secs(100));
+    assert_eq!(secrets(), 0);
+
+    cluster.bramble(&format!("undo --since {revision} --yes"));
+    sleep(DISCOVERY);
+    assert_eq!(secrets(), groups.len());
+    cluster.plane.assert_running();
 }
 
 #[test]
