@@ -2,11 +2,12 @@
 
 use serde_json::{Value, json};
 
+use super::advance_backup_log;
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::items;
 use crate::support::requests::*;
 use crate::support::wait::until;
-use crate::support::{Etcdctl, Server, Version, http};
+use crate::support::{Etcdctl, Server, Version};
 
 fn object(api_version: &str, kind: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": "shop"}, "spec": spec})
@@ -32,8 +33,6 @@ fn deleted_namespace_returns_and_later_changes_remain() {
     let run = |line: &str| kubectl.stdout(&Vec::from_iter(line.split(' ').chain(["-n", "shop"])));
     let registry =
         |line: &str| Etcdctl::new(Version::Own, &server).run(&Vec::from_iter(line.split(' ').chain(["--backup", place])));
-    let wait_until_saved =
-        || until("the log", || http::get(&server, "/metrics").body.contains("_unsaved_revisions 0\n").then_some(()));
     let wait_until_bound = || run("wait --for=jsonpath={.status.phase}=Bound pvc/kept pvc/lost pv/kept pv/lost");
 
     run("create namespace shop");
@@ -54,7 +53,7 @@ fn deleted_namespace_returns_and_later_changes_remain() {
         until(kind, || kubectl.run(&["create", "-f", "-"], &custom).text().contains("created").then_some(()));
     }
     wait_until_bound();
-    wait_until_saved();
+    advance_backup_log(&server);
 
     run("delete namespace shop");
     run("delete pv/lost crd/coupons.example.com");
@@ -62,8 +61,7 @@ fn deleted_namespace_returns_and_later_changes_remain() {
     run(r#"patch crd carts.example.com --type=json -p [{"op":"add","path":"/spec/versions/0/deprecated","value":true}]"#);
     run("wait --for=jsonpath={.status.phase}=Released pv/kept");
     for _ in 0..2 {
-        let revision = server.client().call(&put("tick", "")).revision();
-        wait_until_saved();
+        let revision = advance_backup_log(&server);
         server.client().call(&compact(revision));
     }
 

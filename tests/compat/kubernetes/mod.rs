@@ -26,11 +26,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::Server;
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::{Kubectl, items, name, revision};
-use crate::support::requests::prefix;
+use crate::support::requests::*;
 use crate::support::wait::{until, until_within};
+use crate::support::{Server, http};
 use scenario::{Watch, assert_in_order};
 
 /// Namespace of the objects that must survive every fault.
@@ -71,6 +71,17 @@ fn assert_monotonic(seen: &Mutex<u64>, now: u64) {
     let mut seen = seen.lock().unwrap();
     assert!(now >= *seen, "the resource version went back from {seen} to {now}");
     *seen = now;
+}
+
+/// Writes a key, waits until the backup log has it, and returns its revision. Later Leases may stay unsaved for minutes.
+fn advance_backup_log(server: &Server) -> i64 {
+    let written = server.client().call(&put("tick", "")).revision();
+    until("the log", || {
+        // In this order, the difference is at most the saved revision.
+        let current = server.client().call(&key("tick")).revision();
+        let (_, unsaved) = checks::samples(&http::get(server, "/metrics").body, "bramble_backup_unsaved_revisions").next()?;
+        (current - unsaved as i64 >= written).then_some(written)
+    })
 }
 
 /// Time limit for writing ten objects. Kubernetes clients need up to 40 seconds to give up on an

@@ -13,13 +13,13 @@ use base64::prelude::*;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::StopOnDrop;
+use super::{StopOnDrop, advance_backup_log};
 use crate::support::command::Running;
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::{items, name};
 use crate::support::requests::*;
 use crate::support::wait::until;
-use crate::support::{Etcdctl, Server, Version, http};
+use crate::support::{Etcdctl, Server, Version};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/kubernetes/undo/chart");
 /// Each is the name of a release, its namespace and its API group, and says how it is lost.
@@ -146,8 +146,7 @@ impl Cluster {
 
     fn compact_twice(&self) {
         for _ in 0..2 {
-            let revision = self.server.client().call(&put("tick", "")).revision();
-            until("the log", || http::get(&self.server, "/metrics").body.contains("_unsaved_revisions 0\n").then_some(()));
+            let revision = advance_backup_log(&self.server);
             self.server.client().call(&compact(revision));
         }
     }
