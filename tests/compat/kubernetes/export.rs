@@ -2,10 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::advance_backup_log;
+use super::{advance_backup_log, compact_twice};
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::items;
-use crate::support::requests::*;
 use crate::support::wait::until;
 use crate::support::{Etcdctl, Server, Version};
 
@@ -60,10 +59,7 @@ fn deleted_namespace_returns_and_later_changes_remain() {
     run("create namespace later");
     run(r#"patch crd carts.example.com --type=json -p [{"op":"add","path":"/spec/versions/0/deprecated","value":true}]"#);
     run("wait --for=jsonpath={.status.phase}=Released pv/kept");
-    for _ in 0..2 {
-        let revision = advance_backup_log(&server);
-        server.client().call(&compact(revision));
-    }
+    compact_twice(&server);
 
     let deleted = registry("registry deleted --since 1d").success();
     println!("{deleted}");

@@ -75,13 +75,22 @@ fn assert_monotonic(seen: &Mutex<u64>, now: u64) {
 
 /// Writes a key, waits until the backup log has it, and returns its revision. Later Leases may stay unsaved for minutes.
 fn advance_backup_log(server: &Server) -> i64 {
-    let written = server.client().call(&put("tick", "")).revision();
+    let client = server.client();
+    let written = client.call(&put("tick", "")).revision();
     until("the log", || {
         // In this order, the difference is at most the saved revision.
-        let current = server.client().call(&key("tick")).revision();
+        let current = client.call(&key("tick")).revision();
         let (_, unsaved) = checks::samples(&http::get(server, "/metrics").body, "bramble_backup_unsaved_revisions").next()?;
         (current - unsaved as i64 >= written).then_some(written)
     })
+}
+
+/// Afterwards, only the backup log has the earlier changes.
+fn compact_twice(server: &Server) {
+    for _ in 0..2 {
+        let revision = advance_backup_log(server);
+        server.client().call(&compact(revision));
+    }
 }
 
 /// Time limit for writing ten objects. Kubernetes clients need up to 40 seconds to give up on an

@@ -13,7 +13,7 @@ use base64::prelude::*;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{StopOnDrop, advance_backup_log};
+use super::{StopOnDrop, compact_twice};
 use crate::support::command::Running;
 use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::{items, name};
@@ -144,13 +144,6 @@ impl Cluster {
         items(&list).iter().filter(is_included).map(describe).collect()
     }
 
-    fn compact_twice(&self) {
-        for _ in 0..2 {
-            let revision = advance_backup_log(&self.server);
-            self.server.client().call(&compact(revision));
-        }
-    }
-
     fn lose_and_undo(&self, release: &str, has_log: bool) {
         let before = self.objects(release);
         let title = match release {
@@ -172,7 +165,7 @@ impl Cluster {
         sleep(Duration::from_secs(if has_log { 35 } else { 10 }));
         let backups = if has_log { format!("--backup {}", self.dir.path().display()) } else { String::new() };
         if has_log {
-            self.compact_twice();
+            compact_twice(&self.server);
         }
         let list = self.bramble(&format!("undo {backups}"));
         assert!(list.contains(title) && !list.contains("b) "));
