@@ -36,7 +36,7 @@ pub const SETUPS: [Setup; 4] = [Setup::LowWear, Setup::Before, Setup::Etcd, Setu
 const CLIENTS: usize = 16;
 const WARM_UP: Duration = Duration::from_secs(2);
 const TASK_TIME: Duration = Duration::from_secs(12);
-/// One request can wait for half of [`TASK_TIME`] during a pull.
+/// One request can wait for seconds during a pull.
 const PULL_TIME: Duration = Duration::from_secs(30);
 const STORED_MEGABYTES: [usize; 2] = [30, 300];
 
