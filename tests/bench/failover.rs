@@ -1,4 +1,4 @@
-//! Measures when a cluster of three with default flags replaces its leader, and when it does not.
+//! Measures when a cluster of three with the package's settings replaces its leader, and when it does not.
 //!
 //! `LOADS` selects among `idle`, `killed`, `silent`, `slow-syncs` and `stability`. The last two need root.
 
@@ -59,7 +59,7 @@ pub fn run() -> Missed {
         );
         report.at_least("  puts acknowledged meanwhile", counts.map(|count| count.1), Some(1.0));
     }
-    report.note(&format!("default flags; medians of {rounds} failovers; puts go through a surviving member"));
+    report.note(&format!("the package's settings; medians of {rounds} failovers; puts go through a surviving member"));
     report.finish()
 }
 
