@@ -1,8 +1,8 @@
 //! Measures the steady-state flash wear of Bramble and etcd under an idle Kubernetes: a real control plane, or a simulated one ([`idle`]).
 //!
 //! Each server has its own ext4 file system on its own loop device, which counts bytes, flushes, and
-//! the flash pages that are written between two flushes. The load is light, so all cases and all
-//! their rounds run at once.
+//! the flash pages that are written between two flushes. The load is light, so all cases run at once.
+//! The rounds take turns, because together they can starve a small machine until leases expire.
 //!
 //! The counters are read while the load runs, after a lead-in, and nothing is synced for them. Work
 //! that a store defers for longer is measured by a clean shutdown, and counted once an hour: the
@@ -130,15 +130,23 @@ pub fn run() -> Missed {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit on open files");
     let mut samples = Samples::create(NAME);
     let _binaries = [Store::Bramble, Store::Etcd].map(|store| LockedFile::new(&store.binary()));
+    for round in 0..rounds() {
+        measure_round(round, length, nodes, &mut samples);
+    }
+    samples.save(NAME);
+    missed_targets(&samples)
+}
+
+fn measure_round(round: usize, length: Duration, nodes: usize, samples: &mut Samples) {
     let mut cases = Vec::new();
     for (mount, setups) in SIMULATED_CASES.iter().chain(CLUSTER_CASES).chain(REAL_CASES) {
         for setup in setups.iter().filter(|setup| wanted(&setup.load(mount))) {
-            cases.extend((0..rounds()).map(|round| (setup, mount, round, Case::start(setup, mount, nodes))));
+            cases.push((setup, mount, Case::start(setup, mount, nodes)));
         }
     }
     println!("measuring {} servers for {:.0?}", cases.len(), LEAD_IN.min(length) + length);
     std::thread::scope(|scope| {
-        let spawn = |(setup, mount, round, case): (&'static Setup, &'static &str, usize, Case)| {
+        let spawn = |(setup, mount, case): (&'static Setup, &'static &str, Case)| {
             scope.spawn(move || {
                 let figures = case.measure(length);
                 Sample { load: setup.load(mount), by: Generator::Light, server: setup.store, round, figures }
@@ -147,8 +155,6 @@ pub fn run() -> Missed {
         let threads: Vec<_> = cases.into_iter().map(spawn).collect();
         threads.into_iter().for_each(|thread| samples.add(thread.join().expect("the load has failed")));
     });
-    samples.save(NAME);
-    missed_targets(&samples)
 }
 
 fn missed_targets(samples: &Samples) -> Missed {
