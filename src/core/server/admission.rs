@@ -283,7 +283,8 @@ impl Admission {
 
     /// Whether this member's disk has no space for commands that grow the store.
     pub fn is_disk_full(&self) -> bool {
-        self.disk.wal_full.load(Ordering::Relaxed) || self.is_checkpoint_full() || self.is_disk_low()
+        // Sample first: a member whose WAL or checkpoint is full decides from the free space how to make room.
+        self.is_disk_low() || self.was_disk_full()
     }
 
     /// Like [`Admission::is_disk_full`], but from the last sample, so that it never waits for the disk.

@@ -158,6 +158,32 @@ fn full_wal_rejects_new_puts_and_finishes_queued_ones() {
 }
 
 #[test]
+fn free_space_is_sampled_while_the_wal_is_full() {
+    let rig = Rig::new(2, &[]);
+    let server = rig.start().unwrap();
+    let handle = server.handle();
+    rig.disk.set_refuses_writes(true);
+    let waiting = thread::spawn({
+        let handle = handle.clone();
+        move || put(&handle, "waiting", "v")
+    });
+    while handle.admit_put(&put_request("k", "v", 0)).is_ok() {
+        thread::yield_now();
+    }
+    let admission = &server.shared().admission;
+    for (capacity, free_bytes) in [(Some(0), 0), (None, u64::MAX)] {
+        rig.disk.set_capacity(capacity);
+        rig.clock.advance(Duration::from_millis(300));
+        assert!(admission.is_disk_full());
+        assert_eq!(admission.free_disk_bytes(), free_bytes);
+    }
+    rig.disk.set_refuses_writes(false);
+    assert_eq!(waiting.join().unwrap(), Ok(2));
+    assert_eq!(put(&handle, "k", "v"), Ok(3));
+    stop(server);
+}
+
+#[test]
 fn stalled_disk_blocks_only_writes() {
     let mut rig = Rig::new(3, &[]);
     rig.tuning.leave_wait = Duration::from_millis(20);
