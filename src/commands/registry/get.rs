@@ -1,5 +1,6 @@
 //! `registry get`: prints one object.
 
+use bramble_core::plural::counted;
 use serde_json::Value;
 
 use super::args::{Get, Notation};
@@ -51,7 +52,7 @@ fn print_fields(found: &Found, contents: &Contents<'_>, out: &mut Output) {
     let changed = kv.mod_revision;
     let writes = kv.version;
     let deleted = found.deleted_at.map_or(String::new(), |revision| format!(", deleted at {revision}"));
-    out.escaped_line(format!("revision {changed}, created at {created}, written {writes} times{deleted}"));
+    out.escaped_line(format!("revision {changed}, created at {created}, written {}{deleted}", counted(writes, "time")));
     contents.describe(&mut |_, line| out.escaped_line(line));
 }
 

@@ -14,6 +14,7 @@ use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::retry_as_owner;
 use crate::pending_file::parent;
+use crate::plural::counted;
 
 /// Where a state comes from.
 pub enum Source {
@@ -104,9 +105,9 @@ impl Source {
         let location = timeline.destination.locate(&chain.full.name);
         let mut lines = Vec::from_iter(selection.at.and_then(|at| at.describe_miss(state.time)));
         lines.push(format!(
-            "Using {}, from {location} and {} pieces of its log",
+            "Using {}, from {location} and {} of its log",
             describe_state(state.revision, state.time),
-            state.pieces
+            counted(state.pieces, "piece")
         ));
         Ok((state.backup, lines))
     }

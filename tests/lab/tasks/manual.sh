@@ -281,8 +281,9 @@ type_command() {
 }
 
 # Joins the lines, which a terminal may have wrapped, and masks colours and the words with digits, which vary between runs.
+# The backup log may have only one piece yet.
 normalise() {
-    sed -E 's/\x1b\[[0-9;]*[mK]//g; s/[^[:space:]]*[0-9][^[:space:]]*/N/g' | tr -s '[:space:]' ' '
+    sed -E 's/\x1b\[[0-9;]*[mK]//g; s/[^[:space:]]*[0-9][^[:space:]]*/N/g' | tr -s '[:space:]' ' ' | sed 's/N piece /N pieces /'
 }
 
 # run_example COMMAND_LINE [OUTPUT_LINE...]: the output must have those lines in order. `...` stands for any text.

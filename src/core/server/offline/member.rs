@@ -152,7 +152,10 @@ impl StoppedMember {
         }
         let unconfirmed = log.last.index.0 - log.hard_state.commit.max(applied.index).0;
         if unconfirmed > 0 && replay.state.members().voters().count() > 1 {
-            notes.push(format!("the last {unconfirmed} entries are included, although the member had not recorded their commit"));
+            notes.push(match unconfirmed {
+                1 => "the last entry is included, although the member had not recorded its commit".to_owned(),
+                count => format!("the last {count} entries are included, although the member had not recorded their commit"),
+            });
         }
         let bootstrap = stored_bootstrap(&replay.state.store)?;
         let stats = replay.state.store.stats();

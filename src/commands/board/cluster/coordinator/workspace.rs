@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::error::Fault;
 use bramble_core::net::tls::key_list::Fingerprint;
+use bramble_core::plural::counted;
 
 use super::facts::Directory;
 use crate::board::cluster::member::configuration;
@@ -101,7 +102,7 @@ impl<'a> Workspace<'a> {
         self.write_folders(roster)?;
         match renewed {
             [] => println_escaped!("Wrote the folders in {}.", dir.display()),
-            _ => println_escaped!("Wrote the folders in {}, with certificates for {days} days.", dir.display()),
+            _ => println_escaped!("Wrote the folders in {}, with certificates for {}.", dir.display(), counted(days, "day")),
         }
         Ok(())
     }

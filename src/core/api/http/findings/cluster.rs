@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Severity::{Critical, Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, client_command, log_command, span};
 use crate::error::Verdict;
+use crate::plural::counted;
 use crate::server::{Health, MemberHealth, WaitState};
 
 /// A member lags once it has been missing a committed entry for this long.
@@ -159,10 +160,11 @@ fn failing_disk(health: &Health, member: &MemberHealth) -> Option<Finding> {
 fn lag(health: &Health, member: &MemberHealth) -> Option<Finding> {
     let entries = member.contact.lag_entries.filter(|_| member.contact.lag_time >= MAX_LAG && member.contact.is_working())?;
     let message = format!(
-        "Member {} is {} and {entries} writes behind: unless it is catching up, check its network, and its card with the \
+        "Member {} is {} and {} behind: unless it is catching up, check its network, and its card with the \
          status on that board.",
         member.label(),
-        span(member.contact.lag_time)
+        span(member.contact.lag_time),
+        counted(entries, "write")
     );
     Some(Finding::new("member-lagging", Warning, message).run(client_command(health, "status")))
 }

@@ -21,6 +21,7 @@ use crate::go::format_bytes;
 use crate::host::{DeviceWear, MIN_VALID_UNIX_TIME};
 use crate::metrics::{self, BackupStatus, HistogramValues, WriteStats};
 use crate::net::tls::expiry_warnings;
+use crate::plural::counted;
 use crate::rpc::service::{Body, Peer};
 use crate::server::{Contact, Handle, Health, MemberHealth};
 use crate::time_text::span;
@@ -106,7 +107,9 @@ impl MemberStatus {
             (false, true) => return format!("unreachable for {}", span(silence)),
             (false, false) => return "unreachable".to_owned(),
         };
-        lag_entries.filter(|entries| *entries > 0).map_or(seen.clone(), |entries| format!("{seen}, {entries} writes behind"))
+        lag_entries
+            .filter(|entries| *entries > 0)
+            .map_or(seen.clone(), |entries| format!("{seen}, {} behind", counted(entries, "write")))
     }
 
     /// How many voters work, and how many more may fail. `None` for a single member.
