@@ -1,9 +1,9 @@
 # shellcheck shell=bash disable=SC2154 # switch.sh sources the files that share these variables
 # Checks that the owner's secrets stay secret. $box/secrets lists them, one per line.
 
-# check_is_encrypted NAME: takes the start of the file on its input. One that is still empty, or unreadable, waits for the next check.
+# check_is_encrypted NAME: $box/start has the start of the file. One that is still empty waits for the next check.
 check_is_encrypted() {
-    case $(tr -d '\0') in
+    case $(tr '\0' . <"$box/start") in
     '') ;;
     age-encryption.org/v1) echo "$1" >>"$box/checked" ;;
     *) fail "$1 should be encrypted" ;;
@@ -13,12 +13,18 @@ check_is_encrypted() {
 # check_new_objects DIRECTORY: those of the bucket that no earlier check has seen.
 check_new_objects() {
     local filer=http://$HOST_ADDRESS:8888
-    local path bytes
+    local path bytes status
     while read -r path bytes; do
         if ((bytes == 0)); then
             check_new_objects "$path"
         elif ! grep -qsxF "$path" "$box/checked"; then
-            check_is_encrypted "$path" < <(curl --noproxy '*' -sf --range 0-20 "$filer$path")
+            status=$(curl --noproxy '*' -s --retry 3 --retry-all-errors --range 0-20 -o "$box/start" -w '%{http_code}' "$filer$path")
+            case $status in
+            206) check_is_encrypted "$path" ;;
+            # The object was deleted after the listing.
+            404) ;;
+            *) fail "$path should be readable, but its HTTP status is $status" ;;
+            esac
         fi
     done < <(curl --noproxy '*' -sf -H 'Accept: application/json' "$filer$1/?limit=10000" | jq -r '.Entries[]? | "\(.FullPath) \(.FileSize)"')
 }
@@ -26,7 +32,11 @@ check_new_objects() {
 check_new_files() {
     local path
     while read -r path; do
-        check_is_encrypted "$path" < <(as_root "$1" head -c 21 "$path" </dev/null)
+        if as_root "$1" head -c 21 "$path" </dev/null >"$box/start"; then
+            check_is_encrypted "$path"
+        elif as_root "$1" test -e "$path" </dev/null; then
+            fail "$path should be readable"
+        fi
     done < <(as_root "$1" find /mnt -type f | grep -vxFf "$box/checked")
 }
 
