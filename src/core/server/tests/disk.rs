@@ -24,6 +24,20 @@ fn overwrite(handle: &Handle, times: usize, value: &str) {
     }
 }
 
+/// Makes the disk refuse writes, and starts a put of the new `key`. Returns its thread once the WAL has reported the full disk.
+fn put_on_full_wal(rig: &Rig, handle: &Handle, key: &'static str) -> thread::JoinHandle<Result<i64, Error>> {
+    rig.disk.set_refuses_writes(true);
+    let waiting = thread::spawn({
+        let handle = handle.clone();
+        move || put(&handle, key, "v")
+    });
+    // Until the WAL reports the full disk, other writes would wait too. Reads never wait.
+    while handle.admit_put(&put_request("k", "v", 0)).is_ok() {
+        assert_eq!(get(handle, key), None);
+    }
+    waiting
+}
+
 #[test]
 fn first_start_survives_a_crash_at_any_point() {
     let seed = 7;
@@ -131,28 +145,13 @@ fn full_wal_rejects_new_puts_and_finishes_queued_ones() {
     let rig = Rig::new(2, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
-    rig.disk.set_refuses_writes(true);
-    let waiting = thread::spawn({
-        let handle = handle.clone();
-        move || put(&handle, "waiting", "v")
-    });
-    // Until the WAL reports the full disk, other writes would wait too. Reads never wait.
-    while handle.admit_put(&put_request("k", "v", 0)).is_ok() {
-        assert_eq!(get(&handle, "waiting"), None);
-    }
+    let waiting = put_on_full_wal(&rig, &handle, "waiting");
     assert_eq!(put(&handle, "k", "v"), Err(Error::NoSpace));
     assert_eq!(server.shared().admission.shortage(), Some("the disk is full"));
     rig.disk.set_refuses_writes(false);
     assert_eq!(waiting.join().unwrap(), Ok(2));
     assert_eq!(put(&handle, "k", "v"), Ok(3));
-    rig.disk.set_refuses_writes(true);
-    let dropped = thread::spawn({
-        let handle = handle.clone();
-        move || put(&handle, "dropped", "v")
-    });
-    while handle.admit_put(&put_request("k", "v", 0)).is_ok() {
-        thread::yield_now();
-    }
+    let dropped = put_on_full_wal(&rig, &handle, "dropped");
     stop(server);
     assert_eq!(dropped.join().unwrap(), Err(Error::Stopped));
 }
@@ -162,14 +161,7 @@ fn free_space_is_sampled_while_the_wal_is_full() {
     let rig = Rig::new(2, &[]);
     let server = rig.start().unwrap();
     let handle = server.handle();
-    rig.disk.set_refuses_writes(true);
-    let waiting = thread::spawn({
-        let handle = handle.clone();
-        move || put(&handle, "waiting", "v")
-    });
-    while handle.admit_put(&put_request("k", "v", 0)).is_ok() {
-        thread::yield_now();
-    }
+    let waiting = put_on_full_wal(&rig, &handle, "waiting");
     let admission = &server.shared().admission;
     for (capacity, free_bytes) in [(Some(0), 0), (None, u64::MAX)] {
         rig.disk.set_capacity(capacity);
