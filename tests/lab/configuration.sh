@@ -59,15 +59,22 @@ configuration() {
     describe_unit bramble.service
 }
 
+# await_inspection BOARD: bramble-files.service blocks SQLite only after it has seen a new k3s run.
+await_inspection() {
+    until_true "bramble-files.service has finished on $1" as_root "$1" sh -c 'systemctl is-active bramble-files | grep -x inactive'
+}
+
 record_configuration() {
+    await_inspection "$1"
     configuration "$1" >"$box/$1.configuration"
 }
 
 # check_configuration BOARD [PATTERN...]: the patterns excuse further differences from the recorded configuration.
 check_configuration() {
+    await_inspection "$1"
     configuration "$1" >"$box/configuration"
     diff "$box/$1.configuration" "$box/configuration" | grep '^[<>]' >"$box/differences" || true
-    ! grep -Ev -f <(printf '%s\n' "${JUSTIFIED_DIFFERENCES[@]}" "${@:2}") "$box/differences" ||
-        fail "the new card of $1 should have the old card's configuration"
+    ! grep -Ev -f <(printf '%s\n' "${JUSTIFIED_DIFFERENCES[@]}" "${@:2}") "$box/differences" | tee "$box/output" ||
+        fail_with_output "the new card of $1 should have the old card's configuration"
     echo "ok: the $(wc -l <"$box/configuration") lines of $1's configuration have only justified differences"
 }
