@@ -5,6 +5,8 @@
 JUSTIFIED_DIFFERENCES=(
     # The operating system gives each card and each boot an identity.
     '^. /etc/(machine-id|boot-id|ssh/ssh_host_[^:]*): holds '
+    # An account records the day of its creation, and a run may span midnight.
+    '^. /etc/shadow-?: holds (pi|bramble):!:[0-9]+:'
     # No backup has the keys of Bramble's own TLS, so a new card gets new ones. The other files list their fingerprints.
     '^. /etc/bramble-(k3s|cluster)/[a-z]*\.(crt|key): holds '
     '^. /etc/bramble-cluster/(history|issued).txt: holds '
