@@ -193,6 +193,17 @@ change_servers() {
     check_status
 }
 
+# bramble-files.service reads k3s's files, and then asks for its version. A FIFO holds it there, while systemd does not watch.
+edit_during_inspection() {
+    local version=/usr/local/share/k3s-version
+    await_inspection pi1
+    as_root pi1 timeout 120 sh -ec "mv $version $version.real; mkfifo $version; touch $K3S_CONFIG
+        exec >$version
+        echo '# a late edit' >>$K3S_CONFIG
+        mv $version.real $version; cat $version"
+    await_backups 'an edit from during an inspection' 'a late edit'
+}
+
 check_status() {
     local board
     for board in "${members[@]}"; do
@@ -365,6 +376,7 @@ scenario_encrypted_loss() {
     set_up_switched pi1
 
     change_servers harden_and_upgrade
+    edit_during_inspection
     lose_cards pi1
     flash pi1 raspberrypi
     install_package pi1

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bramble_core::backup::{Attachments, Requests};
 use bramble_core::data_dir::DataDir;
 
+use super::watcher::{Watcher, unit_paths};
 use crate::board::description::{BackupTarget, Description, KUBEADM_PKI, capture};
 use crate::board::k3s::model::datastore::place_tombstone;
 use crate::board::k3s::model::files::{CONFIG_DIR, NODE_PASSWORD};
@@ -27,6 +28,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 const K3S_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for a start that has not failed. After an upgrade, a small board may need minutes.
 const K3S_START_TIMEOUT: Duration = Duration::from_secs(600);
+/// How often events alone repeat the inspection. Files that no backup carries cause them too, and may never stop changing.
+const MAX_REPEATS: usize = 3;
 
 /// Updates the copy in `dirs`, and returns whether the change calls for a backup.
 /// `target` is the one that the backups are about to get.
@@ -59,8 +62,10 @@ pub fn follow_change() -> Result<()> {
     pending::publish();
     let start = Instant::now();
     let mut is_due = false;
-    // systemd does not watch while this runs, so the last step is always a comparison.
+    let mut repeats = 0;
     loop {
+        // systemd does not watch while this runs, and a file may change after it was read.
+        let watcher = Watcher::start(unit_paths());
         let is_unsettled = start.elapsed() < time_to_settle();
         protect_new_server();
         let report = report::publish();
@@ -71,7 +76,11 @@ pub fn follow_change() -> Result<()> {
         } else if has_changed || is_unsettled {
             sleep(SETTLE_TIME);
         } else if report::publish() == report {
-            return Ok(());
+            if repeats == MAX_REPEATS || !watcher.as_ref().is_some_and(Watcher::has_events) {
+                return Ok(());
+            }
+            repeats += 1;
+            sleep(SETTLE_TIME);
         }
         is_due = has_changed;
     }
@@ -119,7 +128,6 @@ pub fn report(dirs: &DataDir) {
 mod tests {
     #[test]
     fn path_unit_watches_every_place() {
-        let unit = include_str!("../../../../systemd/bramble-files.path");
-        assert!(super::PLACES.iter().all(|place| unit.contains(&format!("PathChanged={place}\n"))));
+        assert!(super::PLACES.into_iter().all(|place| super::unit_paths().any(|path| path.as_os_str() == place)));
     }
 }

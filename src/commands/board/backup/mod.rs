@@ -23,6 +23,7 @@ mod plan;
 mod remaining;
 mod resume;
 mod settings;
+mod watcher;
 
 use std::ffi::OsString;
 use std::path::Path;
