@@ -5,8 +5,6 @@
 JUSTIFIED_DIFFERENCES=(
     # The operating system gives each card and each boot an identity.
     '^. /etc/(machine-id|boot-id|ssh/ssh_host_[^:]*): holds '
-    # An account records the day of its creation, and a run may span midnight.
-    '^. /etc/shadow-?: holds (pi|bramble):!:[0-9]+:'
     # No backup has the keys of Bramble's own TLS, so a new card gets new ones. The other files list their fingerprints.
     '^. /etc/bramble-(k3s|cluster)/[a-z]*\.(crt|key): holds '
     '^. /etc/bramble-cluster/(history|issued).txt: holds '
@@ -56,7 +54,8 @@ configuration() {
     # shellcheck disable=SC2034 # `inside` reads it
     local machine=$1
     inside k3s --version
-    describe_files "$box/$1" /etc "$SERVER"
+    # An account records the day of its creation, and a run may span midnight.
+    describe_files "$box/$1" /etc "$SERVER" | sed -E 's#^(/etc/shadow-?: holds (pi|bramble):!:)[0-9]+:#\1DAY:#'
     describe_unit k3s.service
     describe_unit bramble.service
 }
