@@ -26,7 +26,7 @@ pub struct SnapshotReader {
     on_fault: OnFault,
 }
 
-/// Receives a fault of the store, which [`Read`] can only pass on as text, and returns it.
+/// Receives a fault of the store before [`Read`] wraps it in an [`io::Error`], and returns it.
 type OnFault = Box<dyn Fn(Fault) -> Fault + Send + Sync>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -93,7 +93,7 @@ fn add_row(page: &mut Vec<u8>, table: Table, key: &[u8], value: &[u8]) {
 impl Read for SnapshotReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.read == self.page.len() {
-            self.next_page().map_err(|fault| io::Error::other((self.on_fault)(fault).to_string()))?;
+            self.next_page().map_err(|fault| io::Error::other((self.on_fault)(fault)))?;
         }
         let now = into.len().min(self.page.len() - self.read);
         into[..now].copy_from_slice(&self.page[self.read..self.read + now]);
