@@ -111,7 +111,7 @@ pub async fn move_leader(api: &Api, _ctx: &RequestContext<'_>, request: MoveLead
 }
 
 /// `Downgrade`. Validation behaves as in etcd, and cancelling does nothing. Enabling fails, because
-/// there is no older version of Bramble to downgrade to.
+/// the target is an older version of etcd, whose protocol and storage format Bramble does not implement.
 pub async fn downgrade(api: &Api, _ctx: &RequestContext<'_>, request: DowngradeRequest) -> Result<UnaryResponse, Status> {
     let action =
         DowngradeAction::try_from(request.action).map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
