@@ -3,8 +3,13 @@
 use std::time::Duration;
 
 /// The last sample, and when it was first seen.
-#[derive(Default)]
 pub(super) struct Unchanged<T>(Option<(T, Duration)>);
+
+impl<T> Default for Unchanged<T> {
+    fn default() -> Self {
+        Unchanged(None)
+    }
+}
 
 impl<T: Copy + PartialEq> Unchanged<T> {
     /// Records a sample, and returns whether it has been the same for `time`. `None` ends the measurement.

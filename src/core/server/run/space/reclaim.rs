@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use crate::config::OnCorruption;
+use crate::raft::Index;
 use crate::server::message::Job;
 use crate::server::repair_log::is_recent;
 use crate::server::run::settings::Settings;
@@ -23,8 +24,16 @@ const MAX_RECENT_REPAIRS: usize = 1;
 #[derive(Default)]
 pub(in crate::server::run) struct Reclaim {
     has_discarded_damaged: bool,
-    /// The applied index at which only a new checkpoint could help.
-    stuck: Unchanged<u64>,
+    stuck: Unchanged<Stall>,
+}
+
+/// A state in which only a new checkpoint could help.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stall {
+    /// The checkpoint cannot be written, so applying entries is no progress.
+    CheckpointFull,
+    /// The member lacks entries, and has applied its log up to this index.
+    Behind(Index),
 }
 
 /// In bytes.
@@ -75,13 +84,17 @@ impl Reclaim {
             && settings.checks.on_corruption == OnCorruption::Repair
             && peers.iter().all(|peer| peer.is_serving() && peer.can_send_state)
             && shared.repairs.record().replaced_at.iter().filter(|at| is_recent(**at, today)).count() <= MAX_RECENT_REPAIRS;
-        // Without checkpoints, applying entries is no progress.
-        let position = match admission.is_checkpoint_full() {
-            true => Some(0),
-            false => (absence.lacks_entries() && shared.wal_progress.pending_for().is_zero()).then(|| shared.raft.applied().0),
+        let would_exchange = may_exchange && sizes.favour_exchange() && !shared.storage.is_receiving();
+        let stall = if !would_exchange {
+            None
+        } else if admission.is_checkpoint_full() {
+            Some(Stall::CheckpointFull)
+        } else if absence.lacks_entries() && shared.wal_progress.pending_for().is_zero() {
+            Some(Stall::Behind(shared.raft.applied()))
+        } else {
+            None
         };
-        let position = position.filter(|_| may_exchange && sizes.favour_exchange() && !shared.storage.is_receiving());
-        if !self.stuck.observe(position, now, PATIENCE) {
+        if !self.stuck.observe(stall, now, PATIENCE) {
             return None;
         }
         self.stuck = Unchanged::default();
