@@ -29,6 +29,7 @@ const RELEASE_0_3: &str = "3f2e32f";
 const RELEASE_0_4: &str = "b71f30b1";
 const RELEASE_0_5: &str = "9bfe48e7";
 const RELEASE_0_6: &str = "5cf61663";
+const RELEASE_0_7: &str = "4e14aded";
 
 /// With so short a log, a restarted member needs a Raft snapshot.
 const SHORT_LOG: &str = "--snapshot-catchup-entries=10";
@@ -137,9 +138,15 @@ fn members_upgrade_one_at_a_time_from_9bfe48e7() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn members_upgrade_one_at_a_time_from_5cf61663() {
     upgrade_one_at_a_time(RELEASE_0_6);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn members_upgrade_one_at_a_time_from_4e14aded() {
+    upgrade_one_at_a_time(RELEASE_0_7);
 }
 
 #[test]
@@ -149,9 +156,15 @@ fn linearizable_when_a_relay_target_dies_beside_9bfe48e7() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn linearizable_when_a_relay_target_dies_beside_5cf61663() {
     super::relay::check_relays_with(&released(RELEASE_0_6));
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn linearizable_when_a_relay_target_dies_beside_4e14aded() {
+    super::relay::check_relays_with(&released(RELEASE_0_7));
 }
 
 /// Only upgraded members fail over early, and only they may send a forwarded proposal again.

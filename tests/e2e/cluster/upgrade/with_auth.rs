@@ -7,7 +7,9 @@ use std::time::Duration;
 use bramble::pb::authpb::permission::Type;
 use bramble::pb::etcdserverpb::{AuthStatusRequest, HashKvRequest, MoveLeaderRequest, StatusRequest};
 
-use super::{OPERATIONS, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, SHORT_LOG, Step, released};
+use super::{
+    OPERATIONS, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, SHORT_LOG, Step, released,
+};
 use crate::support::cluster::directory::Directory;
 use crate::support::cluster::members::{Cluster, until_slowly};
 use crate::support::cluster::net::Id;
@@ -178,7 +180,13 @@ fn members_upgrade_one_at_a_time_from_9bfe48e7() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn members_upgrade_one_at_a_time_from_5cf61663() {
     upgrade_one_at_a_time(RELEASE_0_6);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn members_upgrade_one_at_a_time_from_4e14aded() {
+    upgrade_one_at_a_time(RELEASE_0_7);
 }
