@@ -8,7 +8,6 @@
 mod bad_card;
 mod checks;
 mod export;
-mod idle;
 mod members;
 mod new_pod;
 mod objects;
@@ -218,7 +217,6 @@ fn control_plane_runs_and_survives_crashes() {
     assert_gone(&server, &kubectl, "second");
     drop(watch);
 
-    idle::measure(&server, Duration::from_secs(150));
     let checked = checks::wait_for_consistency_checks(&mut plane);
     println!("{checked} caches match the store");
     assert_monotonic(&seen, revision(&serde_json::from_str(&kubectl.raw("/api/v1/configmaps?limit=1")).unwrap()));
