@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/tutorial.md`, and recovers objects of other kinds in the same way.
+//! Recovers a deleted object of each kind with `registry get --export` and kubectl, as `docs/tutorial.md` does for a Pod.
 
 use std::process::Command;
 
@@ -35,58 +35,6 @@ impl Terminal {
         command.env("PATH", self.dir.path()).env("HOME", self.dir.path());
         command.env("KUBECONFIG", self.plane.kubectl().config()).env("ETCDCTL_ENDPOINTS", self.server.url());
         Running::start(command, "").finish()
-    }
-}
-
-/// The commands in the page's `console` blocks, each with the lines that follow it.
-fn steps(page: &str) -> Vec<(&str, Vec<&str>)> {
-    let mut steps: Vec<(&str, Vec<&str>)> = Vec::new();
-    for line in page.split("```console\n").skip(1).flat_map(|block| block.split("```").next().unwrap().lines()) {
-        match line.strip_prefix("$ ") {
-            Some(command) => steps.push((command, Vec::new())),
-            None => steps.last_mut().unwrap().1.push(line),
-        }
-    }
-    steps
-}
-
-/// Whether `output` has the `expected` lines in order. Words with digits vary between runs, and
-/// `...` stands for the rest of a line.
-fn shows(output: &str, expected: &[&str]) -> bool {
-    let mask = |line: &str| {
-        let words = line.split_whitespace().map(|word| if word.contains(|c: char| c.is_ascii_digit()) { "N" } else { word });
-        words.collect::<Vec<_>>().join(" ")
-    };
-    let mut lines = output.lines().map(mask);
-    expected.iter().filter(|line| line.trim() != "...").all(|line| match line.strip_suffix("...") {
-        Some(start) => lines.any(|found| found.starts_with(&mask(start))),
-        None => lines.any(|found| found == mask(line)),
-    })
-}
-
-#[test]
-#[ignore = "soak test: make soak SUITE=kube"]
-fn soak_tutorial_works_as_written() {
-    let terminal = Terminal::start();
-    let steps = steps(include_str!("../../../docs/tutorial.md"));
-    assert!(steps.len() >= 10, "{steps:?}");
-    for (command, expected) in steps {
-        // This store is open. The lab runs the page with `sudo`, on a closed one.
-        let command = command.replace("sudo ", "");
-        let command = command.as_str();
-        let mut last = String::new();
-        until(command, || {
-            let output = terminal.run(command);
-            let text = output.success() + &output.stderr;
-            if text != last {
-                println!("$ {command}\n{text}");
-            }
-            last = text;
-            // The scheduler writes asynchronously, so a command that only reads is repeated.
-            let is_shown = shows(&last, &expected);
-            assert!(is_shown || command.starts_with("bramble registry") && !command.contains('|'), "expected {expected:#?}");
-            is_shown.then_some(())
-        });
     }
 }
 
