@@ -7,6 +7,7 @@
 
 mod bad_card;
 mod checks;
+mod deleted_objects;
 mod export;
 mod members;
 mod new_pod;
@@ -15,7 +16,6 @@ mod restore;
 mod runaway;
 mod scenario;
 mod switch;
-mod tutorial;
 mod undo;
 
 use std::collections::BTreeMap;
