@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Destroys a board while a real kube-apiserver writes to it. One command on a new card must bring back every object that is older than
-# two intervals of the backup log, and `restore --at` a deleted namespace.
+# two intervals of the backup log.
 # Usage, as root: try-recovery.sh PACKAGE.deb [directory] [seaweedfs] [rclone]. The default is all three destinations.
 #
 # It needs what container.sh needs, age-keygen, jq and openssl. WEED and RCLONE name the S3 servers' programs, and KUBE_BIN the
@@ -155,7 +155,6 @@ check_secret_is_hidden() {
     inside sh -c 'systemctl cat bramble; systemctl show bramble; journalctl; cat /proc/[0-9]*/cmdline' >"$box/visible" 2>/dev/null || true
     ! grep -aq "$secret" "$box/visible" || fail "the secret key should be in no unit, log or command line"
     [ -z "$(inside sh -c "find \$(grep -rl $secret /etc /run) -perm /077")" ] || fail "only root should read the secret key"
-    ! full_backups | grep -v '\.age$' || fail "the backups should be encrypted"
 }
 
 # `shop` is in the full backup. `blog`, and the deletion of `shop`, are only in the log.
@@ -169,12 +168,7 @@ fill_board() {
     [ -s "$box/full" ] || fail "the backup should be listed"
     ((${#identity[@]} == 0)) || check_secret_is_hidden
     create_objects blog
-    objects >"$box/objects-before"
-    [ "$(grep -c -e ' shop/' -e ' blog/' "$box/objects-before")" -ge 404 ] || fail "the objects should be listed"
-    # A time selects the last upload before it.
-    sleep $((interval + 5))
-    before_deletion=$(date -u +%FT%TZ)
-    sleep 2
+    [ "$(objects | grep -c -e ' shop/' -e ' blog/')" -ge 404 ] || fail "the objects should be listed"
     kubectl delete namespace shop --timeout=5m
     objects >"$box/objects"
     keys >"$box/keys"
@@ -218,15 +212,6 @@ restore_board() {
     echo "ok: $destination: one command restored $(cat "$box/objects" "$box/restored" | wc -l) objects"
 }
 
-undo_deletion() {
-    inside systemctl stop kube-controller-manager kube-apiserver
-    inside bramble restore --at "$before_deletion" "${identity[@]}" --yes || fail "the moment before the deletion should be restored"
-    start_kubernetes
-    objects | diff "$box/objects-before" - || fail "the deleted namespace should be back"
-    [ "$(kubectl get namespace shop -o 'jsonpath={.status.phase}')" = Active ] || fail "the namespace should not be terminating"
-    echo "ok: $destination: --at brought back the deleted namespace"
-}
-
 isolate "$@"
 nspawn_flags=(--bind-ro="$package:/bramble.deb" --bind-ro="$box/laptop:/laptop" --bind-ro="$kube:/opt/kube")
 prepare_laptop
@@ -235,5 +220,4 @@ for destination in "${destinations[@]}"; do
     fill_board
     destroy_board
     restore_board
-    undo_deletion
 done

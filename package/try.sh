@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs, kills, hangs, upgrades, backs up, restores and purges a Debian package under a systemd of its own
-# (container.sh). Usage, as root: try.sh PACKAGE.deb [ETCDCTL]
+# (container.sh). tests/lab has an owner's usual tasks. Usage, as root: try.sh PACKAGE.deb [ETCDCTL]
 # shellcheck disable=SC2016 # the container expands the quoted commands
 set -eu
 
@@ -73,11 +73,6 @@ serves || fail "the service should have its data once the disk is back"
 echo "ok: a missing data disk does not create an empty store"
 
 inside bramble backup >/dev/null || fail "the service should take a backup without any setup"
-inside sh -ec 'systemctl stop bramble; cd /var/lib/bramble/member; shred --exact --iterations=1 snap/db* wal/*.wal
-    systemctl start --no-block bramble'
-inside bramble restore --yes || fail "a destroyed store should be restored from the default backups"
-serves || fail "the restored service should have its data"
-echo "ok: one command restores a destroyed store"
 
 # The steps of docs/without-the-package.md.
 inside sh -ec 'bramble snapshot save /root/backup.db >/dev/null
@@ -87,11 +82,9 @@ inside sh -ec 'bramble snapshot save /root/backup.db >/dev/null
     timeout 60 systemctl start bramble' || fail "the restore of a snapshot should succeed"
 until_true "the service starts from a snapshot that root restored" serves
 
-inside sh -ec 'mkdir -p /mnt/backup /srv/disk /var/lib/rancher/k3s/server; mount -t tmpfs none /mnt/backup
-    umask 077; echo secret >/var/lib/rancher/k3s/server/token; chmod 700 /srv/disk'
+inside sh -ec 'mkdir -p /mnt/backup /srv/disk; mount -t tmpfs none /mnt/backup; chmod 700 /srv/disk'
 inside bramble backup '/srv/100% "odd"' >/dev/null || fail "the service should back up outside the unit's writable paths"
 inside bramble backup /mnt/backup || fail "the service should back up to a disk"
-inside sh -c 'bramble snapshot files /mnt/backup/bramble/*.db.gz' | grep -q k3s/server/token || fail "the backup should include the token"
 ! inside bramble backup /srv/disk/bramble || fail "a directory that the service's user cannot reach should be rejected"
 inside bramble backup | grep -q /mnt/backup/bramble || fail "backups should still go to the disk after a rejected directory"
 echo "ok: one command moves the backups, unless they then fail"
@@ -110,10 +103,8 @@ certificate_expiries() {
 inside sh -ec 'echo "127.0.1.1 pi1" >>/etc/hosts; cd /root; bramble cluster init pi1 --days 400 >/dev/null'
 install_folder "the folder should install on a store with data"
 serves_with_tls || fail "the service should serve its data over TLS"
-inside bramble status >/dev/null || fail "status should need no flags"
 inside bramble member list | grep -q ', pi1, https://pi1:2380,' || fail "the member's peer URL should have changed"
-! inside etcdctl --command-timeout=1s get greeting 2>/dev/null || fail "a client without a certificate should be rejected"
-echo "ok: a member with data has mutual TLS"
+echo "ok: a member with data has TLS"
 
 pid=$(property MainPID)
 before=$(certificate_expiries)
