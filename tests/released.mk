@@ -7,7 +7,7 @@ RELEASED_DIR = $(TARGET_DIR)/released
 released: $(addprefix $(RELEASED_DIR)/bramble-,$(RELEASED))
 define unpack-release
 @git cat-file -e '$(1)^{commit}' || { echo "release $(1) is not in this checkout's history: use a full clone, or run git fetch --unshallow"; exit 1; }
-mkdir -p $(RELEASED_DIR)/$(1) && git archive $(1) | tar -x -C $(RELEASED_DIR)/$(1)
+mkdir -p $(RELEASED_DIR)/$(1) && git archive $(1) | tar -xm -C $(RELEASED_DIR)/$(1)
 endef
 $(RELEASED_DIR)/bramble-%: | toolchain
 	$(call unpack-release,$*)
@@ -15,7 +15,8 @@ $(RELEASED_DIR)/bramble-%: | toolchain
 	cp $(RELEASED_DIR)/$*/target/debug/bramble $@
 
 # The last release reuses the tests' compiled dependencies: it gets this checkout's profiles and C flags, and `--examples` selects
-# the same features. Only the version keeps Cargo from taking this checkout's binary for the release's.
+# the same features. Only the version keeps Cargo from taking this checkout's binary for the release's. Other commits share the
+# release's version, so `tar -m` makes its sources newer than any artifact that was built from those.
 last-release: $(RELEASED_DIR)/bramble-$(LAST_RELEASE)
 $(RELEASED_DIR)/bramble-$(LAST_RELEASE): | toolchain
 	$(call unpack-release,$(LAST_RELEASE))
