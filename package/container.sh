@@ -35,16 +35,14 @@ isolate() {
 }
 
 clean_up() {
-    local disk
     trap '' HUP INT TERM
     if [ -n "$(jobs -pr)" ]; then
         kill -9 %%
         wait 2>/dev/null
     fi
     retry remove_cgroups "" || echo "cannot remove the cgroups: $(cgroups)" >&2
-    for disk in "$box"/state/*.disk; do
-        losetup --noheadings --output NAME --associated "$disk" | xargs -r losetup --detach
-    done
+    # A disk that a scenario has deleted keeps its loop device too.
+    losetup --list --noheadings --output NAME,BACK-FILE | grep "/${box##*/}/state/.*\.disk" | cut -d' ' -f1 | xargs -r losetup --detach || true
     rm -rf --one-file-system "$box"
 }
 
