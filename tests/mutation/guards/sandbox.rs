@@ -177,7 +177,7 @@ impl Sandbox {
     /// Runs one test in its own process, since a mutation may abort the process.
     pub fn run(&self, program: &Path, test: &Test) -> Verdict {
         let mut command = Command::new(program);
-        command.args(["--exact", &test.name]).current_dir(&self.root).env_remove("BRAMBLE_BIN");
+        command.args(["--include-ignored", "--exact", &test.name]).current_dir(&self.root).env_remove("BRAMBLE_BIN");
         let simulates = test.target == Target::Sim;
         if simulates {
             command.env("SEEDS", std::env::var("SEEDS").as_deref().unwrap_or(SIMULATED_RUNS));
