@@ -16,6 +16,9 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+/// The directory of the `*.guards` files, relative to the repository root.
+pub(crate) const DIRECTORY: &str = "tests/mutation/guards";
+
 /// A targeted mutation and the tests that must detect it.
 pub struct Guard {
     /// The property that the original code ensures.
@@ -53,6 +56,11 @@ impl Guard {
             || self.tests.iter().any(|test| test.name.contains(text))
     }
 
+    /// Whether both guards make the same mutation and name the same tests.
+    pub(crate) fn has_definition_of(&self, other: &Guard) -> bool {
+        self.file == other.file && self.find == other.find && self.replacement == other.replacement && self.tests == other.tests
+    }
+
     /// The byte range in `text` that the mutation replaces.
     pub fn span(&self, text: &str) -> Option<Range<usize>> {
         let find = self.find.join("\n");
@@ -80,16 +88,15 @@ impl Guard {
 
 /// The entries of all `*.guards` files.
 pub fn all() -> Vec<Guard> {
-    let dir = crate::root().join("tests/mutation/guards");
+    let dir = crate::root().join(DIRECTORY);
     let entries = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> = entries.filter(|path| path.extension().is_some_and(|kind| kind == "guards")).collect();
     files.sort();
-    files.iter().flat_map(|path| read(path)).collect()
+    files.iter().flat_map(|path| parse(path, &fs::read_to_string(path).unwrap())).collect()
 }
 
-/// Parses the entries of a `*.guards` file. Panics on a syntax error.
-fn read(path: &Path) -> Vec<Guard> {
-    let text = fs::read_to_string(path).unwrap();
+/// Parses `text`, the entries of the `*.guards` file at `path`. Panics on a syntax error.
+pub fn parse(path: &Path, text: &str) -> Vec<Guard> {
     let name = path.file_name().unwrap().to_string_lossy().into_owned();
     let mut guards: Vec<Guard> = Vec::new();
     for (number, line) in text.lines().enumerate() {
