@@ -2,8 +2,8 @@
 # Builds and packs a release in target/dist: archives, Debian packages, container images, install.sh and checksums. Two builds of one
 # commit give the same bytes on any machine.
 #
-# Usage: dist.sh BOARD..., with names from cross/targets. AT names a prebuilt binary for one board. RELEASE_URL is the address
-# from which install.sh will download.
+# Usage: dist.sh [--add] BOARD..., with names from cross/targets. --add keeps the boards that target/dist already has. AT names a
+# prebuilt binary for one board. RELEASE_URL is the address from which install.sh will download.
 set -eu
 
 fail() {
@@ -14,6 +14,12 @@ fail() {
 target_of() {
     awk -v name="$1" '$1 == name && !/^#/ { print $2 }' cross/targets
 }
+
+is_adding=
+if [ "${1:-}" = --add ]; then
+    is_adding=1
+    shift
+fi
 
 # The build takes many minutes, so everything that can be checked without it is checked first.
 [ "$(uname -s)" = Linux ] || fail "packaging needs Linux. On $(uname -s), use a Linux virtual machine or container"
@@ -43,7 +49,7 @@ installer=$(package/fill-installer.sh "${RELEASE_URL:-}")
 commit=$(cross/commit.sh | cut -c-7)
 [ "$commit" = unknown ] || export BRAMBLE_GIT_SHA="$commit"
 
-rm -rf "$out/dist"
+[ -n "$is_adding" ] || rm -rf "$out/dist"
 for name; do
     target=$(target_of "$name")
     binary=${prebuilt:-$out/$target/release/bramble}
