@@ -112,8 +112,15 @@ soak-chaos: toolchain
 	N=$(or $(N),10) $(SOAK) e2e::cluster::chaos::
 soak-hostile soak-limits: soak-%: release oracle
 	BRAMBLE_BIN=$(RELEASE) $(TEST) --test tests -- --include-ignored --nocapture --test-threads=1 robustness::$*::
-soak-kube: toolchain oracle oracle-kube
-	$(SOAK) compat::kubernetes:: --skip switch::
+# `kube` and `switch` mostly wait, so they run several tests at a time. The test that stalls disks runs alone.
+KUBE_JOBS ?= 2
+SWITCH_JOBS ?= 3
+export LOG_DIR = $(TARGET_DIR)/logs
+KUBE_SUITE = JOBS=$(KUBE_JOBS) SEED=$(SEED) $(TEST) --config 'target."cfg(unix)".runner = ["tests/compat/kubernetes/run.sh"]' --test tests -- --ignored
+soak-kube: toolchain oracle oracle-kube kube-stall
+	$(KUBE_SUITE) compat::kubernetes:: --skip switch:: --skip bad_card::
+kube-stall: toolchain oracle oracle-kube
+	$(KUBE_SUITE) compat::kubernetes::bad_card::
 soak-kube-load: release oracle
 	BRAMBLE_BIN=$(abspath $(or $(AT),$(RELEASE))) $(SOAK) compat::kubernetes_load::
 soak-kubeadm: static oracle
@@ -138,16 +145,18 @@ soak-ageing: static
 	BRAMBLE_BIN=$(STATIC) $(SOAK) robustness::ageing::
 soak-board: arm64 arm32 released-package
 	RELEASED_PACKAGE=$(RELEASED_PACKAGE) $(BOARD_SUITE) $(SCENARIOS)
+# Concurrent suites need different directories.
+LAB_DIR = $(TARGET_DIR)/lab
 lab-package: $(if $(AT),,static)
-	rm -rf $(TARGET_DIR)/lab/dist
-	CARGO_TARGET_DIR=$(TARGET_DIR)/lab $(PACK_NATIVE) $(or $(AT),$(STATIC))
+	rm -rf $(LAB_DIR)/dist
+	CARGO_TARGET_DIR=$(LAB_DIR) $(PACK_NATIVE) $(or $(AT),$(STATIC))
 soak-lab: lab-package oracle last-package
-	tests/lab/run.sh $(TARGET_DIR)/lab/dist/*.deb $(LAST_PACKAGE) $(TASKS)
+	tests/lab/run.sh $(LAB_DIR)/dist/*.deb $(LAST_PACKAGE) $(TASKS)
 soak-new-card: lab-package oracle last-package $(if $(KUBE_BIN),,oracle-kube)
-	RELEASED_DEB=$(LAST_PACKAGE) tests/lab/switch.sh $(TARGET_DIR)/lab/dist/*.deb $(or $(SCENARIOS),only-card one-card-of-three all-cards)
+	RELEASED_DEB=$(LAST_PACKAGE) tests/lab/switch.sh $(LAB_DIR)/dist/*.deb $(or $(SCENARIOS),only-card one-card-of-three all-cards)
 soak-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube)
 	tests/oracle/build.sh kine etcd35 etcd36
-	$(SWITCH_SUITE)
+	JOBS=$(SWITCH_JOBS) $(SWITCH_SUITE)
 # The suite preloads a library, which the static binary would ignore. `--examples` selects the features of the black-box tests' binary.
 switch-package: toolchain
 	$(CARGO) build --locked --workspace --profile test --bin bramble-under-test --examples
@@ -164,7 +173,7 @@ soak-cross: toolchain oracle
 soak-podman: $(if $(AT),,static)
 	tests/podman/image.sh $(or $(AT),$(STATIC)) $(TARGET_DIR)/registry
 soak-guards: toolchain oracle
-	GUARD="$(GUARD)" $(TEST) --test tests -- --ignored --nocapture mutation::guards::
+	GUARD="$(GUARD)" SINCE="$(SINCE)" $(TEST) --test tests -- --ignored --nocapture mutation::guards::
 soak-mutants: toolchain
 	@command -v cargo-mutants >/dev/null || { echo "cargo-mutants is missing: cargo install --locked cargo-mutants"; exit 1; }
 	mkdir -p $(TARGET_DIR) $(if $(SINCE),&& git diff $(SINCE) -- src >$(TARGET_DIR)/mutants.diff)

@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Takes a k3s.service of real kine or etcd, and kube-apiserver, to Bramble and back, under real systemd.
 # Usage, as root: switch.sh PACKAGE.deb [SCENARIO...]. Each scenario starts with a new card. The default is all that lose no card.
+# EXCEPT lists scenarios to leave out of that default. With JOBS above 1, that many run at a time, each in a lab of its own and
+# with a log in target/logs/switch.
 #
 # For the kill-* scenarios, the package's binary must be linked dynamically, so that a preloaded library can kill it at each step.
 # For those that lose cards, RELEASED_DEB names the last release's package, and WEED the program of SeaweedFS.
@@ -10,9 +12,10 @@ set -Eeuo pipefail
 here=$(dirname "$(realpath "$0")")
 etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
 kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
-all=(manual quick-start checklist sqlite from-etcd etcd fresh bloated refusals rollback-sqlite rollback-etcd
-    kill-sqlite kill-etcd kill-rollback-sqlite kill-rollback-etcd
-    servers-etcd35 servers-etcd36 servers-etcd37 servers-failures servers-power-cuts servers-by-hand servers-dead-board)
+# Long scenarios come first, so that concurrent labs end at about the same time.
+all=(kill-sqlite manual rollback-sqlite rollback-etcd kill-etcd kill-rollback-sqlite kill-rollback-etcd
+    servers-etcd35 servers-etcd36 servers-power-cuts servers-failures sqlite etcd quick-start
+    servers-dead-board servers-by-hand checklist from-etcd servers-etcd37 refusals fresh bloated)
 losses=(encrypted-loss only-card one-card-of-three all-cards)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
@@ -47,7 +50,11 @@ create_pki() (
 
 [ -f "${1:-}" ] || fail "usage: switch.sh PACKAGE.deb [SCENARIO...], with scenarios from: ${all[*]} ${losses[*]}"
 scenarios=("${@:2}")
-((${#scenarios[@]})) || scenarios=("${all[@]}")
+if ((${#scenarios[@]} == 0)); then
+    for scenario in "${all[@]}"; do
+        [[ " ${EXCEPT:-} " == *" $scenario "* ]] || scenarios+=("$scenario")
+    done
+fi
 oracles=(etcd etcdctl etcdutl)
 kubernetes=(kube-apiserver kubectl)
 for scenario in "${scenarios[@]}"; do
@@ -68,6 +75,18 @@ done
 for tool in mmdebstrap systemd-nspawn jq openssl cc curl "${oracles[@]/#/$etcd_bin/}" "${kubernetes[@]/#/$kube_bin/}"; do
     command -v "$tool" >/dev/null || fail "this suite needs $tool"
 done
+# With HOLD=1, a failure must reach the terminal at once. The scenarios that need RELEASED_DEB cannot share a machine (bucket.sh).
+if [[ ${JOBS:-1} != 1 && ${#scenarios[@]} != 1 && -z ${HOLD:-}${RELEASED_DEB:-} ]]; then
+    # shellcheck source=tests/jobs.sh
+    . "$here/../jobs.sh"
+    log_prefix=${LOG_DIR:-$(realpath "$here/../..")/target/logs}/switch/
+    mkdir -p "$log_prefix"
+    for scenario in "${scenarios[@]}"; do
+        queue_job "$JOBS" "$scenario" "$0" "$1" "$scenario"
+    done
+    finish "${scenarios[@]}"
+    exit
+fi
 isolate "$@"
 trap '((BASH_SUBSHELL)) || fail "${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND"' ERR
 
