@@ -38,25 +38,38 @@ test-install: ## Test install.sh against a server on loopback; needs dpkg, pytho
 	tests/install/run.sh
 
 # Each stage is a target that also runs alone. With CI set, a check that lacks a prerequisite fails.
-STAGES = $(addprefix release-check-,dist source boards host package system lab new-card switch kube)
-release-check $(STAGES): export CI = true
+ALL_STAGES = dist source boards host package system lab new-card switch manual kube
+release-check $(addprefix release-check-,$(ALL_STAGES)): export CI = true
 
-# The optimiser, most guards and an emulated board each use one core, so the first stages run two at a time.
-release-check: release-prerequisites ## Build a release, and run the checks that are too long for CI; needs root
-	+@echo $(wordlist 1,2,$(STAGES)) | $(MAKE_IN_PAIRS)
-	+@echo $(wordlist 3,4,$(STAGES)) | $(MAKE_IN_PAIRS) --assume-old=dist
-	$(MAKE) --assume-old=dist $(wordlist 5,$(words $(STAGES)),$(STAGES))
+STAGES = $(if $(SINCE),$$(tests/release/select.sh '$(SINCE)' $(ALL_STAGES)),$(ALL_STAGES))
+release-check: release-prerequisites ## Build a release, and run the checks that are too long for CI; needs root. SINCE=COMMIT or STAGES= selects some
+	@stages="$(STAGES)" && MAKE="$(MAKE)" exec tests/release/run.sh $$stages
+
+test-release: ## Test the selection and the scheduling of those stages
+	tests/release/test.sh $(ALL_STAGES)
+
+# The builds that tests/release/run.sh makes once for all stages.
+dist-native: toolchain
+	package/dist.sh $(shell uname -m)
+dist-arm: toolchain
+	package/dist.sh --add $(filter-out $(shell uname -m),$(BOARDS))
+release-test-builds: switch-package
+	$(TEST) --test tests --no-run
+release-oracles: oracle $(if $(KUBE_BIN),,oracle-kube) debian
+release-earlier-packages: last-package
+	$(MAKE) last-package LAST_RELEASE=$(EARLIER_RELEASE)
 
 release-prerequisites:
 	@test "$$(id -u)" = 0 || { echo "make release-check needs root, for the emulated board and the lab"; exit 1; }
 	@test $(words $(filter $(BOARDS),aarch64 armv7 armv6 $(shell uname -m))) = 4 || { echo "BOARDS must include the ARM boards and this machine"; exit 1; }
+	@test -z "$(AT)" || { echo "make release-check builds its own binaries: remove AT"; exit 1; }
 
 EARLIER_RELEASE = $(lastword $(filter-out $(LAST_RELEASE),$(RELEASED)))
 release-check-dist: release-prerequisites test-install dist
 # This stage takes the gated suites that have no stage of their own.
 release-check-source: release-prerequisites
 	$(MAKE) last-package test-upgrade LAST_RELEASE=$(EARLIER_RELEASE)
-	$(MAKE) $(addprefix soak-,$(filter-out $(STAGES:release-check-%=%),$(RELEASE_SUITES)))
+	$(MAKE) $(addprefix soak-,$(filter-out $(ALL_STAGES),$(RELEASE_SUITES))) SINCE=$(LAST_RELEASE)
 release-check-boards: release-prerequisites dist
 	$(BOARD_SUITE) bookworm-small power-cut restore armv6
 # These tasks start with `k3s switch`, which 0.3.0 lacks.
@@ -64,13 +77,17 @@ K3S_TASKS := k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-rotation k3s-n
 EARLIER_TASKS = quick-start upgrade new-card ssd old-ssd grow replace $(if $(filter 3f2e32f,$(EARLIER_RELEASE)),,$(K3S_TASKS))
 # AT keeps the binary of `make dist` from being rebuilt without its commit.
 release-check-host: release-prerequisites dist dist-test
-	$(MAKE) soak-lab AT=$(STATIC) LAST_RELEASE=$(EARLIER_RELEASE) TASKS="$(EARLIER_TASKS)"
+	$(MAKE) soak-lab AT=$(STATIC) LAB_DIR=$(TARGET_DIR)/lab/host LAST_RELEASE=$(EARLIER_RELEASE) TASKS="$(EARLIER_TASKS)"
 release-check-package: release-prerequisites dist package-test recovery-test
 release-check-system: release-prerequisites dist test-system-slow
 	$(MAKE) test-costs test-kubeadm AT=$(STATIC)
 release-check-lab release-check-new-card: release-check-%: release-prerequisites dist
-	$(MAKE) soak-$* AT=$(STATIC)
-release-check-switch: release-prerequisites soak-switch
+	$(MAKE) soak-$* AT=$(STATIC) LAB_DIR=$(TARGET_DIR)/lab/$*
+# `etcd` begins with `from-etcd`, and CI runs `servers-etcd37`, which needs no Kubernetes. CI runs `manual` with an older Kubernetes.
+release-check-switch: export EXCEPT = from-etcd servers-etcd37
+# This stage is the part of `switch` that runs pages of the manual, and `bramble undo`.
+release-check-manual: SCENARIOS = manual quick-start checklist
+release-check-switch release-check-manual: release-prerequisites soak-switch
 release-check-kube: release-prerequisites soak-kube
 
 test-dist: dist-test package-test recovery-test ## Test the output of `make dist` under qemu and, as root, under systemd
