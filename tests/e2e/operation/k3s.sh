@@ -1,6 +1,7 @@
 #!/bin/sh
 # Stands in for k3s as /root/k3s, which the boards' systemctl runs at each start of k3s.service. It selects its datastore as k3s does.
-# Its embedded etcd is a real one, and its SQLite database has kine's table.
+# Its embedded etcd is a real one, and its SQLite database has kine's table. A card that `prepare` has written has no certificate
+# for an etcd, so its embedded etcd is only a directory.
 set -eu
 
 server=/var/lib/rancher/k3s/server
@@ -62,14 +63,28 @@ keys() {
     esac
 }
 
-# install_server FLAG...: etcd borrows the certificates of the board's folder.
-install_server() {
-    mkdir -p $server/db $server/tls/etcd /etc/rancher/k3s
+# write_files FLAG...
+write_files() {
+    mkdir -p $server/db $server/tls /etc/rancher/k3s
     printf '[Service]\nExecStart=/root/k3s server %s\n' "$*" >$unit
-    cp /root/pi?/client.* /root/pi?/member.* $server/tls/etcd
-    cp /root/pi?/ca.crt $server/tls/etcd/server-ca.crt
     echo 'not a certificate' >$server/tls/server-ca.crt
     echo "K10$(sha256sum <$server/tls/server-ca.crt | cut -c-64)::server:throwaway" >$server/token
+}
+
+# prepare_card FLAG...: for a fixture, whose writer supplies the data. It starts nothing.
+prepare_card() {
+    write_files "$@"
+    mkdir -p /etc/rancher/node
+    echo 'kube-scheduler-arg: [v=2]' >/etc/rancher/k3s/config.yaml
+    echo throwaway >/etc/rancher/node/password
+}
+
+# install_server FLAG...: etcd borrows the certificates of the board's folder.
+install_server() {
+    write_files "$@"
+    mkdir -p $server/tls/etcd
+    cp /root/pi?/client.* /root/pi?/member.* $server/tls/etcd
+    cp /root/pi?/ca.crt $server/tls/etcd/server-ca.crt
     [ "$(datastore)" != sqlite ] || sql "PRAGMA journal_mode=WAL;
         CREATE TABLE kine (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, created INTEGER, deleted INTEGER,
             create_revision INTEGER, prev_revision INTEGER, lease INTEGER, value BLOB, old_value BLOB);
@@ -78,14 +93,19 @@ install_server() {
     until put "/bootstrap/$(printf throwaway | sha256sum | cut -c-12)"; do sleep 0.1; done
 }
 
-# reset_cluster FLAG...
+# reset_cluster FLAG...: keeps the snapshot as /root/restored.db.
 reset_cluster() {
-    etcdutl snapshot restore "$(printf '%s\n' "$@" | sed -n 's/^--cluster-reset-restore-path=//p')" --data-dir=$server/db/etcd \
+    cp "$(printf '%s\n' "$@" | sed -n 's/^--cluster-reset-restore-path=//p')" /root/restored.db
+    etcdutl snapshot restore /root/restored.db --data-dir=$server/db/etcd \
         --name="$name" --initial-cluster="$name=$peer_url" --initial-advertise-peer-urls="$peer_url"
     echo "etcd's membership has been reset"
 }
 
 run_etcd() {
+    if [ ! -e $server/tls/etcd/member.crt ]; then
+        mkdir -p $server/db/etcd/member/wal
+        exec sleep infinity
+    fi
     set -- --initial-cluster="$name=$peer_url"
     leader=$(setting server | sed 's|.*//||; s|:.*||')
     if [ -n "$leader" ] && [ ! -d $server/db/etcd/member ]; then
@@ -101,8 +121,9 @@ run_etcd() {
         --cert-file=$server/tls/etcd/member.crt --key-file=$server/tls/etcd/member.key
 }
 
-# The server's process. Like an API server, it keeps renewing its lease in Bramble.
+# The server's process. Like an API server, it keeps renewing its lease in Bramble. /run/datastore names its choice.
 run() {
+    datastore >/run/datastore
     echo $$ >$pid_file
     case $(datastore) in
     etcd) run_etcd ;;
@@ -123,6 +144,7 @@ case $1 in
 --version) echo 'k3s version v1.34.1+k3s1 (0)' ;;
 kubectl) ;;
 server) reset_cluster "$@" ;;
+prepare) shift && prepare_card "$@" ;;
 install) shift && install_server "$@" ;;
 uninstall) systemctl stop k3s && rm -r $unit /etc/rancher /var/lib/rancher ;;
 datastore) datastore ;;

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::e2e::cluster::setup::boards::Boards;
 use crate::support::fixtures;
 
-const K3S: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/cluster/upgrade/cards/k3s.sh");
+const K3S: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/operation/k3s.sh");
 const SERVER_DIR: &str = "/var/lib/rancher/k3s/server";
 /// The key of k3s's bootstrap data, as a shell word. It is named after the token's password.
 const BOOTSTRAP_KEY: &str = "/bootstrap/$(printf throwaway | sha256sum | cut -c-12)";

@@ -79,7 +79,7 @@ fn write_fixture() {
     let kine = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/migrate/kine/clean.db.gz");
     let boards = Boards::boot_with(1, &released(), None).unwrap();
     add_k3s(&boards, 1);
-    boards.sh(&format!("enter pi1 './k3s install --disable=traefik; gunzip >{SERVER_DIR}/db/state.db' <'{kine}'")).success();
+    boards.sh(&format!("enter pi1 './k3s prepare --disable=traefik; gunzip >{SERVER_DIR}/db/state.db' <'{kine}'")).success();
     let rename = format!("UPDATE kine SET name = '{BOOTSTRAP_KEY}' WHERE name LIKE '/bootstrap/%'");
     boards.sh(&format!("echo \"{rename}\" | enter pi1 sqlite3 {SERVER_DIR}/db/state.db")).success();
     boards.on(1, "bramble k3s switch --yes --tls --low-wear").success();

@@ -77,7 +77,7 @@ fn start_etcd(boards: &Boards, number: u8) -> Running {
     boards.sh(&format!("scp -r bramble-cluster/pi{number} pi{number}:")).success();
     let tls = format!("{SERVER_DIR}/tls/etcd");
     let install = format!(
-        "systemctl stop bramble; ./k3s install --cluster-init; mkdir {tls}; cd pi{number}; \
+        "systemctl stop bramble; ./k3s prepare --cluster-init; mkdir {tls}; cd pi{number}; \
          cp ca.crt {tls}/server-ca.crt; cp client.crt client.key {tls}"
     );
     boards.on(number, &install).success();
