@@ -1,5 +1,7 @@
 //! Fixtures of release 5cf61663: a server's description in its backups, and the records of its unfinished commands.
 
+mod release_0_7;
+
 use super::interrupted::interrupt;
 use super::new_card::{assert_is_customised, customise};
 use super::site::{Site, UNFINISHED};
@@ -16,14 +18,14 @@ const KILLED: [(&str, &Row); 4] = [
     ("5cf61663-64bit-install-killed", &table::INSTALL_CONFIGURED),
 ];
 
-fn pack(site: &Site, fixture: &str, paths: &str) {
-    site.ok("systemctl stop k3s; systemctl stop bramble");
+fn pack(site: &Site, number: u8, fixture: &str, paths: &str) {
+    site.run_on(number, "systemctl stop k3s; systemctl stop bramble").success();
     let pack = format!("tar --sparse --hole-detection=raw --numeric-owner --exclude=root/k3s -czC / {paths}");
-    site.boards.sh(&format!("enter pi1 '{pack}' >'{}.tar.gz'", fixtures::path(fixture).display())).success();
+    site.boards.sh(&format!("enter pi{number} '{pack}' >'{}.tar.gz'", fixtures::path(fixture).display())).success();
 }
 
-fn unpack(site: &Site, fixture: &str) {
-    site.boards.sh(&format!("enter pi1 'tar -xzC /' <'{}.tar.gz'", fixtures::path(fixture).display())).success();
+fn unpack(site: &Site, number: u8, fixture: &str) {
+    site.boards.sh(&format!("enter pi{number} 'tar -xzC /' <'{}.tar.gz'", fixtures::path(fixture).display())).success();
 }
 
 #[track_caller]
@@ -35,7 +37,7 @@ fn assert_serves_the_key(site: &Site) {
 #[test]
 fn system_description_sets_up_a_new_card() {
     let Some(site) = Site::boot() else { return };
-    unpack(&site, DESCRIBED);
+    unpack(&site, 1, DESCRIBED);
     site.prints("bramble restore /mnt/usb --yes", &["v1.34.1+k3s1", "ETCD_LOG_OUTPUTS"]);
     assert_is_customised(&site, 1);
     site.prints("cat /etc/rancher/node/password /etc/rancher/k3s/config.yaml", &["pi1\n", "node-ip: 10.79.0.1\n"]);
@@ -49,7 +51,7 @@ fn system_unfinished_commands_block_others_and_continue() {
         println!("{fixture}");
         let Some(site) = Site::boot() else { return };
         site.ok("systemctl stop bramble; rm -r /var/lib/* pi1");
-        unpack(&site, fixture);
+        unpack(&site, 1, fixture);
         site.ok("systemctl daemon-reload; systemctl start k3s");
         if row.serves {
             site.ok("systemctl start bramble");
@@ -69,9 +71,9 @@ fn write_fixtures() {
     site.prints("bramble --version", &["bramble 0.6.0\n"]);
     customise(&site, 1);
     site.ok("bramble backup /mnt/usb");
-    pack(&site, DESCRIBED, "mnt/usb");
+    pack(&site, 1, DESCRIBED, "mnt/usb");
     drop(site);
     for (fixture, row) in KILLED {
-        pack(&interrupt(row).unwrap().site, fixture, "etc mnt root var/lib");
+        pack(&interrupt(row).unwrap().site, 1, fixture, "etc mnt root var/lib");
     }
 }
