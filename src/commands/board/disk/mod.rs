@@ -221,8 +221,7 @@ fn finish(service: &Service, place: &Place, step: DiskAction, disk: &Store, file
             warn_of_shared_device(destination, &place.dir);
         }
         if step != DiskAction::Move {
-            // The step that is printed next covers a failure.
-            _ = connect();
+            connect();
             print_step_after_replacement(files.record().as_ref());
         }
     }

@@ -92,10 +92,7 @@ pub fn start(service: &Service, request: &RestoreArgs, resumption: Resumption) -
         return Err(failure("starting the service has mounted a disk over the restored store").remedy("Run this command again"));
     }
     println_lossy!("bramble.service serves the restored store.");
-    // The restore has succeeded regardless, and the next step that is printed below is the remedy.
-    if let Err(error) = connect() {
-        println_escaped!("Warning: cannot point k3s at the store: {error}");
-    }
+    connect();
     let cluster = ServiceRecord::find(&carried);
     if let (Some(board), Some(_), false) = (&cluster.board, &record, Path::new(NODE_PASSWORD).exists()) {
         node::forget_password(service, board);

@@ -85,7 +85,15 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
 }
 
 /// Points k3s at the store, if it fits the cluster there and has no other data. This takes effect at k3s's next start.
-pub fn connect() -> Result<()> {
+///
+/// A failure is only a warning: the caller's own job has succeeded, and the step that it prints next is the remedy.
+pub fn connect() {
+    if let Err(error) = try_connect() {
+        println_escaped!("Warning: cannot point k3s at the store: {error}");
+    }
+}
+
+fn try_connect() -> Result<()> {
     let service = Service::inspect()?;
     let k3s = Installation::read()?;
     let facts = K3sFacts::ask(&k3s, &service);
