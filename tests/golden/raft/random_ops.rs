@@ -41,6 +41,8 @@ struct Simulation {
     /// The highest index applied on any member when each read started.
     reads: Vec<Index>,
     proposals: u64,
+    /// How many lines of the trace have been searched for a fault.
+    checked_lines: usize,
 }
 
 impl Drop for Simulation {
@@ -59,7 +61,8 @@ impl Simulation {
         let history = BTreeMap::new();
         let leaders = BTreeMap::new();
         let votes = BTreeMap::new();
-        let mut simulation = Simulation { seed, random, cluster, history, leaders, votes, reads: Vec::new(), proposals: 0 };
+        let mut simulation =
+            Simulation { seed, random, cluster, history, leaders, votes, reads: Vec::new(), proposals: 0, checked_lines: 0 };
         let voters = 1 + simulation.random.below(MEMBERS);
         let conf = ConfState { voters: (1..=voters).map(MemberId).collect(), learners: Vec::new() };
         for id in 1..=MEMBERS {
@@ -256,9 +259,10 @@ impl Simulation {
             let began_at = self.reads[read as usize];
             assert!(index >= began_at, "member {id} serves read {read} at {index}, but {began_at} was applied before it");
         }
-        let fault = self.cluster.trace.iter().find(|line| line.contains("fault"));
+        let fault = self.cluster.trace[self.checked_lines..].iter().find(|line| line.contains("fault"));
         assert!(fault.is_none(), "{fault:?}");
         self.cluster.trace.drain(..self.cluster.trace.len().saturating_sub(300));
+        self.checked_lines = self.cluster.trace.len();
     }
 
     /// Ends all faults, and checks that a leader is elected and all members converge.
