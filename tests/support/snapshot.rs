@@ -22,8 +22,17 @@ impl Snapshot {
 
     /// Saves a running server with etcd's etcdctl.
     pub fn of(server: &Server) -> Snapshot {
+        Snapshot::saved_with(Version::V37, server)
+    }
+
+    /// Saves a running server with Bramble's own client, which needs no Go.
+    pub fn own(server: &Server) -> Snapshot {
+        Snapshot::saved_with(Version::Own, server)
+    }
+
+    fn saved_with(client: Version, server: &Server) -> Snapshot {
         let snapshot = Snapshot::unwritten();
-        Etcdctl::new(Version::V37, server).stdout(&["snapshot", "save", &snapshot.path]);
+        Etcdctl::new(client, server).stdout(&["snapshot", "save", &snapshot.path]);
         snapshot
     }
 

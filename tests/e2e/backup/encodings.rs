@@ -58,7 +58,7 @@ fn with_records(snapshot: &[u8], version: u8, records: &[(u16, &str, &str)]) -> 
 fn file_name_selects_the_encoding() {
     let server = populated(under_test());
     let status = |snapshot: &Snapshot| bramble(&["snapshot", "status", &snapshot.path, "--identity", IDENTITY]).success();
-    let expected = status(&Snapshot::of(&server));
+    let expected = status(&Snapshot::own(&server));
     for (name, magic) in [("a.db.gz", "\x1f"), ("a.zip", "PK"), ("a.db.age", "age-"), ("a.gz.age", "age-"), ("a.zip.age", "age-")]
     {
         let flags: &[&str] = if name.ends_with(".age") { &["--recipient", RECIPIENT] } else { &[] };
@@ -164,7 +164,7 @@ fn attached_files_are_extracted_and_replace_nothing() {
     let snapshot = save(&server, "a.db.gz", &["--include", text(source.path()), "--include", text(&source.path().join("token"))]);
     let mut plain = Vec::new();
     flate2::read::MultiGzDecoder::new(&snapshot.bytes()[..]).read_to_end(&mut plain).unwrap();
-    assert!(plain == Snapshot::of(&server).bytes());
+    assert!(plain == Snapshot::own(&server).bytes());
 
     let listing = bramble(&["snapshot", "files", &snapshot.path]).success();
     assert_eq!(listing, format!("0644  150000 {0}/pki/ca.crt\n0600       9 {0}/token\n", text(source.path())));
@@ -186,7 +186,7 @@ fn attached_files_are_extracted_and_replace_nothing() {
 
 #[test]
 fn attached_files_stay_inside_the_directory_and_never_block_a_restore() {
-    let plain = Snapshot::of(&populated(under_test())).bytes();
+    let plain = Snapshot::own(&populated(under_test())).bytes();
     let dir = TempDir::new().unwrap();
     let out = dir.path().join("out");
     let extract = |snapshot: &Snapshot| bramble(&["snapshot", "files", &snapshot.path, "--extract", text(&out)]);

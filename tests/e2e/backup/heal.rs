@@ -31,7 +31,7 @@ impl Rig {
         source.client().call(&put("old", OLD_VALUE.repeat(2000)));
         let backups = TempDir::new().unwrap();
         let mut server = builder.flag(format!("--backup-default-dir={}", text(backups.path()))).prepare();
-        Snapshot::of(&source).restore_with(&under_test(), &server, &[]).success();
+        Snapshot::own(&source).restore_with(&under_test(), &server, &[]).success();
         server.restart();
         let client = server.client();
         for lease in [1, 2] {
@@ -235,7 +235,7 @@ fn older_forked_and_damaged_backups_are_refused_once() {
     let older = fs::read(rig.newest_backup()).unwrap();
     rig.server.restart();
     // The fork has the same name, ids and revision.
-    let fork_point = Snapshot::of(&rig.server);
+    let fork_point = Snapshot::own(&rig.server);
     rig.server.client().call(&put("side", "original"));
     request(&rig.server).unwrap();
     rig.kill();
@@ -243,7 +243,7 @@ fn older_forked_and_damaged_backups_are_refused_once() {
     fork_point.restore_with(&under_test(), &fork, &[]).success();
     fork.restart();
     fork.client().call(&put("side", "fork"));
-    let forked = Snapshot::of(&fork).bytes();
+    let forked = Snapshot::own(&fork).bytes();
     fork.kill();
 
     let path = rig.newest_backup();

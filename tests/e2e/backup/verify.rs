@@ -49,7 +49,7 @@ fn corrupt_marker(server: &Server, file: &str) {
 
 /// A member at revision 15 whose WAL does not reach back to the first write, as after recycling.
 fn long_running() -> Server {
-    Snapshot::of(&populated(under_test())).on_bramble()
+    Snapshot::own(&populated(under_test())).on_bramble()
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn stopped_member_is_verified_and_saved_with_its_wal() {
     let no_checkpoint = Server::start();
     no_checkpoint.client().call(&put("a", "1"));
     for (mut server, is_killed) in [(no_checkpoint, true), (populated(under_test()), true), (populated(under_test()), false)] {
-        let online = Snapshot::of(&server);
+        let online = Snapshot::own(&server);
         let stopped = Snapshot::unwritten();
         bramble(&["verify", "--data-dir", text(server.data_dir())]).failure(1, "in use by a running member");
         if is_killed {
@@ -154,7 +154,7 @@ fn salvage_never_hides_the_loss_of_a_page() {
     (0..12).for_each(|n| drop(server.client().call(&put(format!("{n}"), vec![n + 1; 700 * usize::from(n)]))));
     server.client().call(&DefragmentRequest {});
     server.client().call(&put("last", "write"));
-    let expected = Snapshot::of(&server).bytes();
+    let expected = Snapshot::own(&server).bytes();
     server.terminate();
     let intact = fs::read(server.data_dir().join(DB)).unwrap();
     fs::remove_file(server.data_dir().join(HEAD)).unwrap();
@@ -206,7 +206,7 @@ fn stale_leaves_never_bring_keys_back_silently() {
         (0..30).for_each(|n| drop(client.call(&delete(format!("{round}/{n}")))));
         client.call(&CompactionRequest { revision: client.call(&put("tick", "")).revision(), physical: true });
     }
-    let expected = Snapshot::of(&server).bytes();
+    let expected = Snapshot::own(&server).bytes();
     let live = client.call(&everything()).kvs;
     server.terminate();
     fs::remove_file(server.data_dir().join(HEAD)).unwrap();
@@ -244,7 +244,7 @@ fn corrupt_row_that_is_compacted_is_no_loss() {
 fn salvage_reports_losses_that_do_not_prevent_a_start() {
     // Without isolated pages, the log stays in its first segment.
     let mut server = Server::builder().flag("--wal-page-size=0").prepare();
-    Snapshot::of(&populated(under_test())).restore_with(&under_test(), &server, &[]).success();
+    Snapshot::own(&populated(under_test())).restore_with(&under_test(), &server, &[]).success();
     server.restart();
     let report = |server: &Server| offline(server, &["verify", "--salvage", &Snapshot::unwritten().path]).success();
     server.client().call(&put("key", "MARKER"));

@@ -18,7 +18,7 @@ use crate::support::{Server, command, under_test};
 fn aged_cluster(flags: &[&str]) -> Cluster {
     let mut cluster = cluster_with_value(flags);
     cluster.call_with_retry(0, &put("large", "v".repeat(1_200_000)));
-    let snapshot = Snapshot::of(cluster.server(0));
+    let snapshot = Snapshot::own(cluster.server(0));
     switch_off(&mut cluster);
     for member in 0..3 {
         cluster.wipe(member);

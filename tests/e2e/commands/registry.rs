@@ -125,7 +125,7 @@ fn backups_give_the_same_output_as_the_server() {
     let server = server_with_history();
     server.client().call(&put("/registry/minions/pi", stored("Node", &[field(1, field(1, "a".repeat(20_000)))])));
     server.client().call(&compact(5));
-    let backup = Snapshot::of(&server);
+    let backup = Snapshot::own(&server);
     let bytes = fs::read(&backup.path).unwrap();
     let gzipped = format!("{}.gz", backup.path);
     let mut encoder = flate2::write::GzEncoder::new(fs::File::create(&gzipped).unwrap(), flate2::Compression::fast());
@@ -163,10 +163,10 @@ fn diff_compares_backups() {
         server.client().call(&put(format!("/registry/configmaps/a/{name}"), json!({ "data": { "n": value } }).to_string()));
     };
     ["same", "changed", "deleted"].into_iter().for_each(|name| write(name, 1));
-    let old = Snapshot::of(&server);
+    let old = Snapshot::own(&server);
     [("same", 1), ("changed", 2), ("changed", 3), ("created", 4)].into_iter().for_each(|(name, value)| write(name, value));
     server.client().call(&delete("/registry/configmaps/a/deleted"));
-    let new = Snapshot::of(&server);
+    let new = Snapshot::own(&server);
     let expected = json!([
         { "change": "changed", "name": "configmaps/a/changed", "writes": 2, "bytes": 16 },
         { "change": "created", "name": "configmaps/a/created", "writes": 1, "bytes": 16 },

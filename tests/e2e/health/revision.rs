@@ -9,7 +9,7 @@ use crate::support::{Server, under_test};
 fn server_at(revision: i64) -> Server {
     let mut server = Server::builder().prepare();
     let bump = format!("--bump-revision={}", revision - 1);
-    Snapshot::of(&Server::start()).restore_with(&under_test(), &server, &[&bump, "--mark-compacted"]).success();
+    Snapshot::own(&Server::start()).restore_with(&under_test(), &server, &[&bump, "--mark-compacted"]).success();
     server.restart();
     server
 }

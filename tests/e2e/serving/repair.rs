@@ -35,7 +35,7 @@ fn restored_member() -> Server {
     let source = Server::start();
     source.client().call(&put("restored", "only in the checkpoint"));
     let mut server = Server::builder().prepare();
-    Snapshot::of(&source).restore_with(&under_test(), &server, &[]).success();
+    Snapshot::own(&source).restore_with(&under_test(), &server, &[]).success();
     server.restart();
     fill(&server);
     server
@@ -142,7 +142,7 @@ fn system_repair_names_the_space_that_it_lacks() {
     let source = Server::start();
     fill(&source);
     (0..4).for_each(|n| _ = source.client().call(&put(format!("large{n}"), "v".repeat(1 << 20))));
-    Snapshot::of(&source).restore_with(&under_test(), &server, &[]).success();
+    Snapshot::own(&source).restore_with(&under_test(), &server, &[]).success();
     server.restart();
     server.terminate();
     fs::File::options().write(true).open(db_path(server.data_dir())).unwrap().write_all_at(&[0; 4096], 0).unwrap();
