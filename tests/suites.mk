@@ -193,7 +193,8 @@ fuzz: toolchain ## Fuzz one parser: TARGET=http2 SECONDS=60
 		-dict=$(CORPUS).words -max_total_time=$(SECONDS) -timeout=30 -rss_limit_mb=1024 -max_len=4096 \
 		-artifact_prefix=$(FOUND)/ $(CORPUS) tests/robustness/fuzz/corpus/$(TARGET)
 
-bless: toolchain ## Rewrite the golden scripts' expected output, docs/flags.md and the man page's options; review the diff
+bless: toolchain ## Rewrite the protobuf code, the golden scripts' expected output, docs/flags.md and the man page's options; review the diff
+	BLESS=1 $(PROTOBUF_TEST)
 	BLESS=1 $(UNIT_TEST) -- config::tests::reference::
 	BLESS=1 $(TEST) --test tests -- golden::
 

@@ -1,38 +1,38 @@
-//! etcd's protobuf messages, generated from the `.proto` files in this directory. This module has
-//! no dependencies within the crate, so any module may use it.
+//! etcd's protobuf messages, which `make bless` generates from the `.proto` files in this directory.
+//! This module has no dependencies within the crate, so any module may use it.
 
 pub(crate) mod field;
 
 /// The encoded `FileDescriptorSet` of all messages, without source info.
-pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub(crate) const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
 /// Keys, values and events.
 pub mod mvccpb {
-    include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));
+    include!("generated/mvccpb.rs");
 }
 
 /// Requests and responses of the KV, Watch, Lease, Cluster, Maintenance and Auth services, Raft
 /// log entries and peer requests.
 pub mod etcdserverpb {
-    include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
+    include!("generated/etcdserverpb.rs");
 }
 
 /// Users, roles and permissions.
 pub mod authpb {
-    include!(concat!(env!("OUT_DIR"), "/authpb.rs"));
+    include!("generated/authpb.rs");
 }
 
 /// Requests and responses of the Lock service.
 pub mod v3lockpb {
-    include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
+    include!("generated/v3lockpb.rs");
 }
 
 /// Requests and responses of the Election service.
 pub mod v3electionpb {
-    include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
+    include!("generated/v3electionpb.rs");
 }
 
 /// `grpc.health.v1`.
 pub mod health {
-    include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
+    include!("generated/grpc.health.v1.rs");
 }

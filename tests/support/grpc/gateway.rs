@@ -70,10 +70,8 @@ const ROUTES: &[(&str, &str, &str)] = &[
 /// `HashKVRequest` as `HashKvRequest`.
 pub fn descriptor(name: &str) -> MessageDescriptor {
     static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/core/pb");
-        let files = ["rpc.proto", "auth_rpc.proto", "lock.proto", "election.proto", "health.proto"];
-        let files = protox::compile(files, [folder]).expect("the build compiled the same files");
-        DescriptorPool::from_file_descriptor_set(files).expect("the descriptor set is complete")
+        let descriptors = include_bytes!("../../../src/core/pb/generated/descriptors.bin");
+        DescriptorPool::decode(descriptors.as_slice()).expect("the descriptor set is complete")
     });
     let found = POOL.all_messages().find(|message| message.full_name().eq_ignore_ascii_case(name));
     found.unwrap_or_else(|| panic!("{name} is in no .proto file"))

@@ -60,7 +60,7 @@ fn collect(dir: &Path, parent: &[String], sources: &mut Vec<Source>) {
     files.sort();
     for file in files {
         let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
-        if name == "tests" || name == "testing" || name.ends_with("_tests") {
+        if name == "tests" || name == "testing" || name.ends_with("_tests") || file.ends_with("pb/generated") {
             continue;
         }
         let module = if name == "mod" { parent.to_vec() } else { [parent, &[name]].concat() };
