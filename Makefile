@@ -6,7 +6,7 @@ TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TEST = tests/nonempty.sh $(CARGO) test --locked --workspace
 # A test counts as hung after this many seconds. The long suites have no limit.
 TEST_TIMEOUT ?= 300
-LIMITED_TEST = $(TEST) --config 'target."cfg(unix)".runner = ["tests/time-limit.sh", "$(TEST_TIMEOUT)"]'
+LIMITED_TEST = $(TEST) --config 'target."cfg(unix)".runner = "tests/time-limit.sh $(TEST_TIMEOUT)"'
 # Makes the targets on its standard input, two at a time.
 MAKE_IN_PAIRS = xargs -n 1 -P 2 $(MAKE) --no-print-directory
 
@@ -18,8 +18,10 @@ help: ## List these targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
 DATA ?= data
+# `--examples` selects the dependencies' features of the tests, so that `make test` reuses this build.
 run: toolchain ## Build and serve on 127.0.0.1:2379, with the data in ./data
-	$(CARGO) run --profile quick --locked -- --data-dir=$(DATA)
+	$(CARGO) build --locked --workspace --profile test --bin bramble --examples
+	$(TARGET_DIR)/debug/bramble --data-dir=$(DATA)
 
 # Every Rust release adds lints. Warnings are therefore errors only in CI, and with the release that Cargo.toml names.
 RUST_VERSION = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
@@ -45,22 +47,27 @@ tidy: toolchain ## Check the module map, the links and the mutation guards' quot
 # Many tests mostly wait, so more of them run at once than a small machine has cores.
 THREADS ?= 6
 DEFAULT_TESTS = --skip ::system_ --test-threads=$(THREADS)
-# Optimising the library a second time, for its unit tests, would take longer than it saves.
+# Unoptimised and incremental, so that a rebuild after an edit is quick.
 UNIT_TEST = $(LIMITED_TEST) --profile dev --lib --exclude bramble --exclude tidy
 BLACK_BOX_TEST = $(LIMITED_TEST) --no-fail-fast --test sim --test tests
 
-unit: toolchain ## Run the unit tests, which need no Go; FILTER=wal:: selects some
-	$(UNIT_TEST) -- $(DEFAULT_TESTS) $(FILTER)
+# tests/default-tier.sh selects the tests.
+test: toolchain ## Run the unit tests, the simulator and the quick black-box tests; needs only Rust and a C compiler
+	THREADS=$(THREADS) TEST_TIMEOUT=$(TEST_TIMEOUT) $(TEST) --no-fail-fast
 
-test: tidy test-builds ## Run all tests that need only Rust, a C compiler and Go
-	@$(MAKE) --no-print-directory --keep-going unit black-box
+test-all: test-builds ## Also run the comparisons with etcd and the slow variations; needs Go
+	@$(MAKE) --no-print-directory --keep-going test test-slow
+test-slow: toolchain oracle
+	$(LIMITED_TEST) --test tests -- $(DEFAULT_TESTS) $$(grep '^[a-z]' tests/slow-tests.txt)
 # etcd is built on the core that rustc leaves idle.
 test-builds: toolchain-go
 	+@echo oracle test-binaries | $(MAKE_IN_PAIRS)
 test-binaries: toolchain
-	$(UNIT_TEST) --no-run
-	$(BLACK_BOX_TEST) --no-run
-black-box: toolchain oracle ## Run the simulator and the black-box tests; FILTER=e2e::backup:: selects some
+	$(TEST) --no-run
+
+unit: toolchain ## Run the unit tests, with quick rebuilds; FILTER=wal:: selects some
+	$(UNIT_TEST) -- $(DEFAULT_TESTS) $(FILTER)
+black-box: toolchain oracle ## Run the simulator and the black-box tests of `test-all`; FILTER=e2e::backup:: selects some
 	$(BLACK_BOX_TEST) -- $(DEFAULT_TESTS) $(FILTER)
 
 clean: ## Remove the build output
@@ -71,7 +78,7 @@ toolchain:
 	@command -v cc >/dev/null || { echo "a C compiler is missing (LMDB is written in C): install gcc or clang"; exit 1; }
 
 toolchain-go:
-	@command -v go >/dev/null || { echo "go is missing: the tests build etcd, which needs Go 1.26 or later"; exit 1; }
+	@command -v go >/dev/null || { echo "go is missing: these tests build etcd, which needs Go 1.26 or later. make test needs no Go"; exit 1; }
 
 include tests/released.mk tests/suites.mk tests/bench/bench.mk package/release.mk
 

@@ -79,8 +79,6 @@ flags="$flags --remap-path-prefix=$sysroot/lib/rustlib/src/rust=/rustc/$(rustc -
 # A panic aborts, so nothing unwinds.
 flags="$flags -Cforce-unwind-tables=no"
 export CARGO_PROFILE_DEV_PANIC=abort
-# The few tests under emulation would not repay optimised dependencies.
-export CARGO_PROFILE_DEV_OPT_LEVEL=0
 # A position-independent executable gets a random address (ASLR). rustc makes static ones only on x86-64.
 flags="$flags -Clink-self-contained=no -Clink-arg=-pie"
 case $target in

@@ -1,6 +1,6 @@
-# The checks and suites beyond `make check test`. docs/internals/testing.md describes them.
+# The checks and suites beyond `make check test-all`. docs/internals/testing.md describes them.
 
-check-api: toolchain ## Compare the crate's public API with its pinned list; BLESS=1 rewrites the list
+check-api: toolchain ## Compare the crate's public API with its pinned list; BLESS=1 adds new items to the list
 	@test -n "$(IS_RUST_VERSION)" || { echo "rustdoc's JSON differs between Rust releases, and the list is that of $(RUST_VERSION). Run:"; \
 		echo "rustup toolchain install $(RUST_VERSION).0 && RUSTUP_TOOLCHAIN=$(RUST_VERSION).0 make check-api"; exit 1; }
 	BLESS=$(BLESS) tests/compat/public_api/check.sh
@@ -32,7 +32,7 @@ SYSTEM_TEST = SKIP_LOG=$(SKIP_LOG) $(LIMITED_TEST) --no-fail-fast --test tests
 test-system: test-system-native test-system-slow test-costs test-system-cross ## Run the tests that need root, qemu, valgrind, libfaketime or Chromium
 test-system-native: toolchain oracle
 	@mkdir -p $(TARGET_DIR) && : >$(SKIP_LOG)
-	SKIP_LOG=$(SKIP_LOG) $(UNIT_TEST) -- --test-threads=1 ::system_
+	SKIP_LOG=$(SKIP_LOG) $(LIMITED_TEST) --lib --exclude bramble --exclude tidy -- --test-threads=1 ::system_
 	$(SYSTEM_TEST) -- --test-threads=1 ::system_serial_
 	$(SYSTEM_TEST) -- --test-threads=3 ::system_ --skip ::system_serial_ --skip ::system_cross_ --skip ::system_slow_
 test-system-slow test-costs: TEST_TIMEOUT = 1200
@@ -116,7 +116,7 @@ soak-hostile soak-limits: soak-%: release oracle
 KUBE_JOBS ?= 2
 SWITCH_JOBS ?= 3
 export LOG_DIR = $(TARGET_DIR)/logs
-KUBE_SUITE = JOBS=$(KUBE_JOBS) SEED=$(SEED) $(TEST) --config 'target."cfg(unix)".runner = ["tests/compat/kubernetes/run.sh"]' --test tests -- --ignored
+KUBE_SUITE = JOBS=$(KUBE_JOBS) SEED=$(SEED) $(TEST) --config 'target."cfg(unix)".runner = "tests/compat/kubernetes/run.sh"' --test tests -- --ignored
 soak-kube: toolchain oracle oracle-kube kube-stall
 	$(KUBE_SUITE) compat::kubernetes:: --skip switch:: --skip bad_card::
 kube-stall: toolchain oracle oracle-kube

@@ -34,4 +34,4 @@ jobs:
           rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml).0
           rustup toolchain install "$rust" --profile minimal --component rustfmt,clippy --no-self-update
           echo "RUSTUP_TOOLCHAIN=$rust" >>"$GITHUB_ENV"
-      - run: make check test
+      - run: make check test-all

@@ -44,6 +44,8 @@ pub use skip::skipped;
 /// The path of a binary in `tests/oracle/bin`. If it is missing, the test fails with the command
 /// that builds it; it is not skipped. `KUBE_BIN` names another directory for Kubernetes' programs.
 pub fn oracle(name: &str) -> PathBuf {
+    // The binary may exist here, but not on a fresh clone.
+    assert!(std::env::var_os("DEFAULT_TIER").is_none(), "this test needs {name}, which needs Go: add it to tests/slow-tests.txt");
     let part = match name {
         "etcd" | "etcdctl" | "etcdutl" => "etcd",
         "etcdctl34" | "benchmark" | "etcd34" | "etcd35" | "etcd36" | "kine" | "kube-client" => name,

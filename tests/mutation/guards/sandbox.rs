@@ -154,7 +154,8 @@ impl Sandbox {
         command.args(["test", "--locked", "--workspace", "--no-run", "--message-format=json-render-diagnostics"]);
         match target {
             Target::Lib => {
-                command.args(["--profile", "dev", "--lib", "--exclude=bramble", "--exclude=bramble-commands", "--exclude=tidy"])
+                let others = ["bramble", "bramble-commands", "bramble-tests", "tidy"];
+                command.args(["--profile", "dev", "--lib"]).args(others.map(|package| format!("--exclude={package}")))
             }
             Target::Tests => command.args(["--test", "tests"]),
             Target::Sim => command.args(["--test", "sim"]),

@@ -1,0 +1,22 @@
+#!/usr/bin/env bash
+# Cargo's runner (.cargo/config.toml). Unless the arguments select tests, it leaves out the system tests and those of slow-tests.txt.
+# Usage: default-tier.sh PROGRAM [ARGUMENT...]
+set -eu
+here=$(dirname "$0")
+
+# `cargo run` uses the runner too, but only tests and benchmarks are run from `deps`.
+[[ ${1%/*} == */deps ]] || exec "$@"
+previous=
+for argument in "${@:2}"; do
+    case $argument in
+    --ignored | --include-ignored | --skip* | --bench) exec "$@" ;;
+    -*) ;;
+    *) [[ $previous =~ ^(--test-threads|--color|--format|-Z)$ ]] || exec "$@" ;;
+    esac
+    previous=$argument
+done
+
+mapfile -t skips < <(sed -n 's/^[a-z]/--skip=&/p' "$here/slow-tests.txt")
+# With DEFAULT_TIER set, a test fails if it asks for a program that needs Go.
+export DEFAULT_TIER=1 RUST_TEST_THREADS=${RUST_TEST_THREADS:-${THREADS:-6}}
+exec "$here/time-limit.sh" "${TEST_TIMEOUT:-300}" "$@" --skip=::system_ "${skips[@]}"
