@@ -253,7 +253,7 @@ pub(crate) const AUTO_WAL_PAGE_SIZE: u32 = u32::MAX;
 ///
 /// Programs may construct it, so its fields are final. Settings that are newer than release 0.2.0 have no field, and take effect
 /// only through `cli::main`.
-// A new setting goes into `ExtraConfig`. `tests/compat/public_api` does not compile with another field here.
+// A new setting goes into `ExtraConfig`. `make check-api` refuses another field here.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// `--name`
