@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Destroys a board while a real kube-apiserver writes to it. One command on a new card must bring back every object that is older than
-# two intervals of the backup log.
+# two intervals of the backup log, and `restore --at` a deleted namespace.
 # Usage, as root: try-recovery.sh PACKAGE.deb [directory] [seaweedfs] [rclone]. The default is all three destinations.
 #
 # It needs what container.sh needs, age-keygen, jq and openssl. WEED and RCLONE name the S3 servers' programs, and KUBE_BIN the
@@ -168,7 +168,12 @@ fill_board() {
     [ -s "$box/full" ] || fail "the backup should be listed"
     ((${#identity[@]} == 0)) || check_secret_is_hidden
     create_objects blog
-    [ "$(objects | grep -c -e ' shop/' -e ' blog/')" -ge 404 ] || fail "the objects should be listed"
+    objects >"$box/objects-before"
+    [ "$(grep -c -e ' shop/' -e ' blog/' "$box/objects-before")" -ge 404 ] || fail "the objects should be listed"
+    # A time selects the last upload before it.
+    sleep $((interval + 5))
+    before_deletion=$(date -u +%FT%TZ)
+    sleep 2
     kubectl delete namespace shop --timeout=5m
     objects >"$box/objects"
     keys >"$box/keys"
@@ -212,6 +217,15 @@ restore_board() {
     echo "ok: $destination: one command restored $(cat "$box/objects" "$box/restored" | wc -l) objects"
 }
 
+undo_deletion() {
+    inside systemctl stop kube-controller-manager kube-apiserver
+    inside bramble restore --at "$before_deletion" "${identity[@]}" --yes || fail "the moment before the deletion should be restored"
+    start_kubernetes
+    objects | diff "$box/objects-before" - || fail "the deleted namespace should be back"
+    [ "$(kubectl get namespace shop -o 'jsonpath={.status.phase}')" = Active ] || fail "the namespace should not be terminating"
+    echo "ok: $destination: --at brought back the deleted namespace"
+}
+
 isolate "$@"
 nspawn_flags=(--bind-ro="$package:/bramble.deb" --bind-ro="$box/laptop:/laptop" --bind-ro="$kube:/opt/kube")
 prepare_laptop
@@ -220,4 +234,5 @@ for destination in "${destinations[@]}"; do
     fill_board
     destroy_board
     restore_board
+    undo_deletion
 done
