@@ -3,7 +3,7 @@
 //!
 //! A case starts with two empty servers and is determined by its seed. A failing case is shrunk by
 //! dropping and simplifying steps. The result is a text file that can be saved in `kept/` as a
-//! regression case, which `make test` replays.
+//! regression case, which `make test-all` replays.
 //!
 //! `make soak SUITE=diff SEED=1 N=200000` runs the soak test with `N` requests.
 //!

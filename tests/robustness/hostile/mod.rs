@@ -5,7 +5,7 @@
 //! must stay within a bound, and a bystander's puts, reads and watch events must be correct.
 //! Afterwards the server must release the sockets and threads.
 //!
-//! Latencies are printed but never asserted. `make test` runs the short sizes.
+//! Latencies are printed but never asserted. `make test-all` runs the short sizes.
 //! `make soak SUITE=hostile` runs the full sizes on the release binary, with and without TLS.
 
 mod bystander;
@@ -55,7 +55,7 @@ struct Victim<'a> {
     target: Target,
 }
 
-/// The scale of a test: short for `make test`, full for `make soak SUITE=hostile`.
+/// The scale of a test: short for `make test-all`, full for `make soak SUITE=hostile`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Size {
     Short,
