@@ -51,9 +51,9 @@ DEFAULT_TESTS = --skip ::system_ --test-threads=$(THREADS)
 UNIT_TEST = $(LIMITED_TEST) --profile dev --lib --exclude bramble --exclude tidy
 BLACK_BOX_TEST = $(LIMITED_TEST) --no-fail-fast --test sim --test tests
 
-# tests/default-tier.sh selects the tests.
+# tests/default-tier.sh selects the tests, and sets their number of threads and their time limit.
 test: toolchain ## Run the unit tests, the simulator and the quick black-box tests; needs only Rust and a C compiler
-	THREADS=$(THREADS) TEST_TIMEOUT=$(TEST_TIMEOUT) $(TEST) --no-fail-fast
+	$(TEST) --no-fail-fast
 
 test-all: test-builds ## Also run the comparisons with etcd and the slow variations; needs Go
 	@$(MAKE) --no-print-directory --keep-going test test-slow

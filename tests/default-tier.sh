@@ -18,5 +18,7 @@ done
 
 mapfile -t skips < <(sed -n 's/^[a-z]/--skip=&/p' "$here/slow-tests.txt")
 # With DEFAULT_TIER set, a test fails if it asks for a program that needs Go.
-export DEFAULT_TIER=1 RUST_TEST_THREADS=${RUST_TEST_THREADS:-${THREADS:-6}}
+export DEFAULT_TIER=1
+# These tests mostly wait. With six at a time, two cores are idle for a quarter of the run.
+export RUST_TEST_THREADS=${THREADS:-${RUST_TEST_THREADS:-10}}
 exec "$here/time-limit.sh" "${TEST_TIMEOUT:-300}" "$@" --skip=::system_ "${skips[@]}"
