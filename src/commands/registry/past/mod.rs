@@ -172,6 +172,7 @@ impl<'v> Past<'v> {
         let ancestry = backups.ancestry()?;
         let after = since.map_or(0, |since| backups.revision_before(&ancestry, since));
         let mut has_read_one = false;
+        let mut locked = Vec::new();
         let chains = Vec::from_iter(ancestry.chains.iter().filter(|chain| chain.highest_revision() >= after));
         if let Scope::Objects(_) = self.scope {
             // The chains of other members, and further full backups, mostly repeat the same values.
@@ -190,10 +191,16 @@ impl<'v> Past<'v> {
             match self.add_chain(chain, backups) {
                 Ok(()) => has_read_one = true,
                 Err(OpenError::Unusable(fault)) => print_warnings(&[fault.to_string()]),
-                Err(error) => return Err(error.into_fault().into()),
+                Err(OpenError::NeedsIdentity(fault)) => locked.push(fault),
+                Err(OpenError::Unavailable(fault)) => return Err(fault.into()),
             }
         }
-        if has_read_one { Ok(()) } else { Err(Exit::error(format!("no backup in {} is usable", backups.timeline.destination))) }
+        if !has_read_one {
+            let unusable = || Exit::error(format!("no backup in {} is usable", backups.timeline.destination));
+            return Err(locked.pop().map_or_else(unusable, Exit::from));
+        }
+        print_warnings(&Vec::from_iter(locked.iter().map(|fault| format!("skipped a backup: {fault}"))));
+        Ok(())
     }
 
     fn add_chain(&mut self, chain: &Chain, backups: &Backups) -> Result<(), OpenError> {

@@ -199,3 +199,27 @@ fn peers_fill_the_gap_of_a_member_and_an_undo_needs_only_a_quorum() {
     bramble(&["undo", "clusterrole", "brief", "--yes", "--backup", place, "--endpoints", &cluster.server(2).url()]).success();
     assert_eq!(cluster.call_with_retry(1, &key("/registry/clusterroles/brief")).count, 1);
 }
+
+#[test]
+fn backup_with_an_old_key_hides_no_other() {
+    let dir = TempDir::new().unwrap();
+    let keys = TempDir::new().unwrap();
+    let [(old, _), (new, identity)] = [(); 2].map(|()| age_keys(keys.path()));
+    let mut server = start(dir.path(), &[&format!("--backup-recipient={old}")]);
+    server.terminate();
+    server.add_flag(format!("--backup-recipient={new}"));
+    server.restart();
+    store(&server, "clusterroles/a", "ClusterRole", json!({}));
+    request(&server).unwrap();
+    server.client().call(&delete("/registry/clusterroles/a"));
+    put_and_wait(&server, "later");
+    server.client().call(&compact(server.client().call(&put("tick", "")).revision()));
+    let undo = ["undo", "clusterrole/a", "--yes", "--backup", text(dir.path()), "--endpoints", &server.url()];
+    bramble(&undo).failure(1, "--identity");
+    let output = bramble(&[&undo[..], &["--identity", text(&identity)]].concat());
+    assert!(
+        output.success().contains("Brought back 1 object") && output.stderr.contains("skipped a backup"),
+        "{}",
+        output.stderr
+    );
+}
