@@ -12,7 +12,7 @@ use super::{Command, deletions, first_revision, report};
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::print_warnings;
-use crate::terminal::{self, Exit, Result, failure};
+use crate::terminal::{self, Exit, Result, failure, print_lines};
 
 impl Command<'_> {
     /// Returns whether they were readable.
@@ -59,6 +59,9 @@ impl Command<'_> {
             past.announce(since);
         }
         let Some(found) = found else {
+            if let Some(ignored) = mistakes::ignored(&self.cluster, query) {
+                return Err(report::never_returns(ignored, past.view));
+            }
             let cause = format!("found no such deletion{when}, in the changes since {}", past.describe(past.versions.start()));
             return Err(failure(cause).unchanged().remedy("To list the deletions, run: sudo bramble undo"));
         };
@@ -93,6 +96,7 @@ impl Command<'_> {
             listing.show(&mut out)?;
             return Ok(None);
         }
+        print_lines("", report::deleted_nodes(cluster, after));
         if found.is_empty() {
             let start = cluster.past.describe(after.max(cluster.past.versions.start()));
             let more = if has_backups { "To look further back, add an age such as --since 7d" } else { "No backup was searched" };

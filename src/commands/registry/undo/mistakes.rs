@@ -7,8 +7,9 @@ use bramble_core::backup::At;
 use super::super::lifecycle::helm_record;
 use super::super::lookup::{Target, defined_as};
 use super::super::names::{self, DEFINITIONS, NAMESPACES, Name};
+use super::super::past::Generation;
 use super::cluster::Cluster;
-use super::deletions::{Deletion, lineage, root_of};
+use super::deletions::{Deletion, is_derived, lineage, root_of};
 
 /// The deletions caused by one command. It stays valid during a cascading deletion.
 pub struct Mistake {
@@ -200,11 +201,27 @@ fn bursts(cluster: &Cluster<'_>, deletions: &[Deletion<'_>]) -> Vec<Vec<usize>> 
     bursts.into_iter().map(|burst| burst.roots).collect()
 }
 
-/// The deletions of the object that `target` names, oldest first. As with kubectl, the namespace defaults to `default`.
+/// The object that the operator has named, if it was deleted but is of a kind that never returns.
+pub fn ignored<'c>(cluster: &'c Cluster<'_>, query: &Query<'_>) -> Option<Generation<'c>> {
+    let target = query.object.as_ref()?;
+    let resource = names::built_in(&target.resource.to_lowercase())?;
+    let (namespace, name) = split_name(target, query.namespace);
+    let names = [namespace, ""].map(|scope| Name::new(resource, scope, name));
+    let generations = names.iter().flat_map(|name| cluster.past.versions.generations(name));
+    let last = generations.filter(|generation| generation.gone_by.is_some()).last()?;
+    is_derived(cluster, last.name, &cluster.object(last.name, last.last())).then_some(last)
+}
+
+/// The namespace and the name of `target`. As with kubectl, the namespace defaults to `default`.
+fn split_name<'t>(target: &'t Target, namespace: &'t str) -> (&'t str, &'t str) {
+    let default = if namespace.is_empty() { "default" } else { namespace };
+    target.name.split_once('/').unwrap_or((default, &target.name))
+}
+
+/// The deletions of the object that `target` names, oldest first.
 fn named(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], target: &Target, namespace: &str) -> Vec<usize> {
     let word = target.resource.to_lowercase();
-    let default = if namespace.is_empty() { "default" } else { namespace };
-    let (namespace, name) = target.name.split_once('/').unwrap_or((default, &target.name));
+    let (namespace, name) = split_name(target, namespace);
     let has_resource = |object: &Name| match names::built_in(&word) {
         Some(resource) => object.resource == resource,
         None => {

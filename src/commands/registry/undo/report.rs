@@ -14,11 +14,12 @@ use super::super::View;
 use super::super::fields::{items, text};
 use super::super::lifecycle::{is_reclaimed, is_released};
 use super::super::names::{CLAIMS, NAMESPACES, Name, PREFIX, VOLUMES, enumerate};
-use super::super::past::Version;
+use super::super::past::{Generation, Version};
 use super::admission::{advice_to_retain, volume_of};
 use super::cluster::Cluster;
 use super::mistakes::Mistake;
 use super::plan::{Step, UndoPlan};
+use crate::terminal::{CommandError, failure};
 
 /// The most export commands that are printed for one reason.
 const MAX_COMMANDS: usize = 10;
@@ -138,8 +139,8 @@ pub fn omissions(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
     for (refusal, omissions) in &plan.omitted {
         let names = Vec::from_iter(omissions.iter().map(|omission| omission.name));
         lines.push(format!("Warning: left out {}, because {refusal}.", enumerate(&names)));
-        let commands = omissions.iter().filter_map(|omission| Some(export_command(omission.name, omission.exportable_at?, view)));
-        lines.extend(commands.take(MAX_COMMANDS));
+        let commands = omissions.iter().filter_map(|omission| Some(export_advice(omission.name, omission.exportable_at?, view)));
+        lines.extend(commands.take(MAX_COMMANDS).map(|advice| format!("  {advice}")));
     }
     lines.extend(plan.displaced.iter().flat_map(|(name, put)| exchange(cluster, name, put)));
     for namespace in &plan.unprotected {
@@ -152,6 +153,35 @@ pub fn omissions(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
         ));
     }
     lines
+}
+
+/// The error for a deleted object of a kind that undo ignores.
+pub fn never_returns(deleted: Generation<'_>, view: &View) -> CommandError {
+    let name = deleted.name;
+    let reason = match name.resource.as_str() {
+        "nodes" => {
+            "another Node may have its Pod addresses by now. Restart k3s or the kubelet there to register it again, and then set \
+             the labels and taints that it had"
+        }
+        VOLUMES => "its reclaim policy has given up its files",
+        _ => "Kubernetes creates such an object again when it needs one",
+    };
+    failure(format!("{name} was deleted, but undo leaves it out, because {reason}")).unchanged().remedy(export_advice(
+        name,
+        deleted.last().until,
+        view,
+    ))
+}
+
+/// One line for each Node that has been absent since a revision after `after`.
+pub fn deleted_nodes(cluster: &Cluster<'_>, after: i64) -> Vec<String> {
+    let versions = &cluster.past.versions;
+    let nodes = versions.names_from(Name::cluster_wide("nodes", "")).filter_map(|name| versions.generations(name).last());
+    let line = |node: Generation<'_>| {
+        let command = undo_command(node.name, node.last().until, cluster.past.view);
+        format!("Note: {} was deleted, and cannot be undone. For the next steps, run: {command}", node.name)
+    };
+    nodes.filter(|node| node.gone_by > Some(after)).map(line).collect()
 }
 
 /// The steps that put a claim or a Secret in the place of its replacement.
@@ -207,10 +237,10 @@ pub fn undo_command(name: &Name, revision: i64, view: &View) -> String {
     command(&format!("undo {} --since {revision}", shell_argument(&name.to_string())), view)
 }
 
-fn export_command(name: &Name, revision: i64, view: &View) -> String {
+fn export_advice(name: &Name, revision: i64, view: &View) -> String {
     let reveal = if name.resource == "secrets" { " --show-secrets" } else { "" };
     let words = format!("registry get {} --at {revision} --export{reveal}", shell_argument(&name.to_string()));
-    format!("  To export it: {}", command(&words, view))
+    format!("To export it: {}", command(&words, view))
 }
 
 /// A command line that reads the same backups as this one.

@@ -177,3 +177,17 @@ fn interrupted_undo_is_finished_by_the_next() {
     store.undo("-n shop", "namespaces/shop secrets/shop/large configmaps/shop/a");
     assert!(store.listed().is_empty());
 }
+
+#[test]
+fn ignored_objects_get_the_reason_and_an_export() {
+    let store = Store::start();
+    store.put("minions/pi2", json!({"metadata": {"labels": {"radio": "zigbee"}}}));
+    store.put("pods/shop/db-0", owned_by("statefulsets/shop/db"));
+    store.delete("minions/pi2 pods/shop/db-0");
+    assert_says(&store.run("undo").success(), &["nodes/pi2 was deleted"]);
+    let text = store.undo("node pi2", "");
+    assert_says(&text, &["to register it again"]);
+    assert_says(&store.run(text.split_once("To export it: sudo bramble ").unwrap().1).success(), &["radio: zigbee"]);
+    store.run("undo pod shop/db-0").failure(1, "creates such an object again");
+    store.run("undo node pi3").failure(1, "found no such deletion");
+}
