@@ -14,7 +14,7 @@ const ALWAYS: &str = "/status /metadata/uid /metadata/resourceVersion /metadata/
     /metadata/creationTimestamp /metadata/deletionTimestamp /metadata/deletionGracePeriodSeconds /metadata/managedFields \
     /metadata/ownerReferences /metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration";
 /// Finalizers that record a deletion in progress, or the Job that owned a Pod.
-const TRANSIENT_FINALIZERS: [&str; 4] =
+pub const TRANSIENT_FINALIZERS: [&str; 4] =
     ["foregroundDeletion", "orphan", "customresourcecleanup.apiextensions.k8s.io", "batch.kubernetes.io/job-tracking"];
 /// A Job's generated selector and labels hold its old UID, which validation rejects.
 const JOB_SELECTOR: &str = "/spec/selector /metadata/labels/controller-uid /metadata/labels/batch.kubernetes.io~1controller-uid \

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::super::decode::{drop_unknown_fields, encryption_provider};
 use super::super::export::{is_managed, remove, set, unbind_claim};
 use super::super::fields::{items, text};
-use super::super::lifecycle::{has_changed, has_finished, is_reclaimed, is_terminating};
+use super::super::lifecycle::{has_finished, is_reclaimed, is_terminating};
 use super::super::names::{self, CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::Version;
 use super::super::render::compact;
@@ -17,6 +17,7 @@ use super::addresses::{self, Address};
 use super::cluster::{Cluster, uid};
 use super::deletions::{Deletion, records_beside, runs_once};
 use super::formats::{CustomTypes, Formats};
+use super::rescue::rescued_value;
 
 /// The length of a UUID without its last group.
 const UID_STEM: usize = 24;
@@ -45,6 +46,13 @@ pub struct Candidate<'c> {
     pub addresses: Vec<Address>,
     /// It cannot be decrypted, so its owners are unknown.
     pub is_opaque: bool,
+}
+
+impl<'c> Candidate<'c> {
+    /// A change of the existing value `put`, which needs nothing.
+    pub fn over(put: &'c Version, edited: Option<Vec<u8>>) -> Candidate<'c> {
+        Candidate { put, edited, needs: Vec::new(), addresses: Vec::new(), is_opaque: false }
+    }
 }
 
 /// Checks the objects of one mistake.
@@ -83,15 +91,17 @@ impl<'a, 'c> Admission<'a, 'c> {
         }
     }
 
+    /// An existing object gets its value from [`Admission::rescue`], because that depends on which of its owners return.
     pub fn admit(&mut self, deletion: &Deletion<'c>) -> Result<Candidate<'c>, Refusal> {
         let name = deletion.name;
+        if let Some(put) = self.cluster.past.versions.current(name) {
+            let needs = self.foundations(name, &self.cluster.object(name, put))?;
+            return Ok(Candidate { needs, ..Candidate::over(put, None) });
+        }
         let put = deletion.intact.ok_or("no value from before the deletion is left")?;
         let bytes = self.cluster.bytes(put);
         let object = self.cluster.object(name, put);
         self.formats.check(self.cluster, name, &bytes, &object)?;
-        if deletion.ended_by.is_none() {
-            return self.take_back(name, put, &object);
-        }
         self.check_release(deletion)?;
         let mut candidate = Candidate {
             put,
@@ -118,18 +128,22 @@ impl<'a, 'c> Admission<'a, 'c> {
         Ok(candidate)
     }
 
-    /// Admits the `intact` value in place of a terminating one. An owner may return later, because the garbage collector ignores
-    /// an object that it has seen terminating.
-    fn take_back(&mut self, name: &Name, put: &'c Version, intact: &Value) -> Result<Candidate<'c>, Refusal> {
-        let current = self.cluster.current(name).unwrap_or_default();
-        if uid(&current) != uid(intact) {
-            return Err("no value from before the deletion has its UID".to_owned());
+    /// The value that takes `deletion` back while the `candidates` return, or `None` if the object has it.
+    pub fn rescue(
+        &mut self,
+        deletion: &Deletion<'c>,
+        candidates: &BTreeMap<&'c Name, Candidate<'c>>,
+    ) -> Result<Option<Vec<u8>>, Refusal> {
+        let cluster = self.cluster;
+        let object = cluster.current(deletion.name).unwrap_or_default();
+        let mut kept = Vec::new();
+        for reference in items(&object["metadata"]["ownerReferences"]) {
+            if self.owner(deletion.name, reference).is_some_and(|owner| candidates.contains_key(owner) || cluster.is_live(owner))
+            {
+                kept.push(reference);
+            }
         }
-        // A namespace's spec has only its finalizers. Any other change stays, such as the policy that retains a volume.
-        let is_changed = name.resource != NAMESPACES && has_changed(intact, &current);
-        let needs = self.foundations(name, intact)?;
-        let edited = is_changed.then(|| encode(without_deletion(current, intact), &self.cluster.bytes(put))).transpose()?;
-        Ok(Candidate { put, edited, needs, addresses: Vec::new(), is_opaque: false })
+        rescued_value(cluster, &mut self.formats, deletion, &|reference| kept.contains(&reference))
     }
 
     /// Old records would pass for the history of a release that has been installed again.
@@ -281,18 +295,6 @@ fn backends<'o>(name: &Name, object: &'o Value) -> Vec<&'o Value> {
     }
 }
 
-/// The `current` object without the marks of its deletion.
-fn without_deletion(mut current: Value, intact: &Value) -> Value {
-    remove(&mut current, "/metadata/deletionTimestamp /metadata/deletionGracePeriodSeconds /metadata/finalizers");
-    if let finalizers @ Value::Array(_) = &intact["metadata"]["finalizers"] {
-        current["metadata"]["finalizers"] = finalizers.clone();
-    }
-    if let Some(Value::Array(conditions)) = current.pointer_mut("/status/conditions") {
-        conditions.retain(|condition| condition["type"] != "Terminating");
-    }
-    current
-}
-
 /// A kubelet remembers the UID of a Pod that has ended, and another Pod may have its address and its place on the node.
 fn as_new_pod(mut pod: Value, deleted_at: i64) -> Value {
     let new_uid = format!("{}{deleted_at:012x}", uid(&pod).get(..UID_STEM).unwrap_or_default());
@@ -305,7 +307,7 @@ fn as_new_pod(mut pod: Value, deleted_at: i64) -> Value {
     pod
 }
 
-/// Encodes a built-in object in place of the `stored` value. The API server reads JSON wherever it writes protobuf.
+/// Encodes an object in place of the `stored` value. The API server reads JSON wherever it writes protobuf.
 pub fn encode(mut object: Value, stored: &[u8]) -> Result<Vec<u8>, Refusal> {
     if encryption_provider(stored).is_some() || drop_unknown_fields(&mut object) > 0 {
         return Err("the value needs a change, but is encrypted or has fields that this release does not know".to_owned());

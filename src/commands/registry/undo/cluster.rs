@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::super::decode::decode;
 use super::super::fields::text;
 use super::super::keyring::Keyring;
+use super::super::lifecycle::is_terminating;
 use super::super::names::Name;
 use super::super::past::{Past, Version};
 
@@ -29,6 +30,12 @@ impl Cluster<'_> {
 
     pub fn exists(&self, name: &Name) -> bool {
         self.past.versions.current(name).is_some()
+    }
+
+    /// Whether the object exists, and is not terminating.
+    pub fn is_live(&self, name: &Name) -> bool {
+        let current = self.past.versions.current(name);
+        current.is_some_and(|put| !put.value.may_be_terminating || !is_terminating(&self.object(name, put)))
     }
 
     /// The object as it is now.

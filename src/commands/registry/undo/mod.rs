@@ -6,7 +6,7 @@
 //! | [`cluster`] | Decode the known objects |
 //! | [`deletions`], [`mistakes`] | Find each deletion and its cause; group them |
 //! | [`choice`] | Search for the named mistake, or ask the operator |
-//! | [`admission`], [`formats`], [`addresses`] | Decide whether one object can return |
+//! | [`admission`], [`formats`], [`addresses`], [`rescue`] | Decide whether one object can return, and in which form |
 //! | [`mod@plan`], [`order`] | Decide what to write, and when |
 //! | [`report`] | Describe that |
 //! | [`mod@write`] | Write it |
@@ -24,6 +24,7 @@ mod mistakes;
 mod order;
 mod plan;
 mod report;
+mod rescue;
 mod write;
 
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use bramble_core::escape::shell_argument;
 
 use super::super::decode::decode;
-use super::super::fields::{items, text, time};
+use super::super::fields::{text, time};
 use super::super::lifecycle::{has_changed, helm_record, is_reclaimed, is_terminating};
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name};
 use super::super::past::Version;
@@ -62,8 +62,6 @@ pub struct UndoPlan<'c> {
     pub awaits_discovery: bool,
     /// The claims and Secrets that cannot return, because a newer one has the name, each with its last intact value.
     pub displaced: BTreeMap<&'c Name, &'c Version>,
-    /// The namespaces that were taken back, and whose finalizer the namespace controller has then removed.
-    pub unprotected: Vec<&'c Name>,
     /// The last revision at which the deletion of a further object began.
     pub last_loss: i64,
     /// The namespaces that the mistake concerns.
@@ -78,6 +76,7 @@ impl<'c> UndoPlan<'c> {
         let mut plan = UndoPlan::default();
         let mut wanted = BTreeMap::new();
         let mut returned = BTreeSet::new();
+        let mut taken_back = BTreeMap::new();
         for &deletion in &members {
             let name = deletion.name;
             plan.namespaces.insert(&name.namespace);
@@ -88,9 +87,7 @@ impl<'c> UndoPlan<'c> {
                     Some(refusal) => plan.omit(cluster, deletion, refusal),
                     None => _ = wanted.insert(name, deletion),
                 },
-                Some(_) if deletion.was_taken_back => {
-                    plan.unprotected.extend(has_lost_finalizer(cluster, deletion).then_some(name))
-                }
+                Some(_) if deletion.was_taken_back => _ = taken_back.insert(name, deletion),
                 Some(_) if deletion.is_replaced => plan.displaced.extend(deletion.intact.map(|put| (name, put))),
                 Some(_) if deletion.was_undone => {
                     returned.insert(name);
@@ -113,6 +110,12 @@ impl<'c> UndoPlan<'c> {
         let stranger = terminating_stranger(cluster, deletions, mistake, &wanted);
         loop {
             let mut refusals = BTreeMap::from_iter(unmet_needs(cluster, &candidates, &wanted));
+            for name in Vec::from_iter(candidates.keys().copied().filter(|name| cluster.exists(name))) {
+                match admission.rescue(wanted[name], &candidates) {
+                    Ok(value) => _ = candidates.entry(name).and_modify(|candidate| candidate.edited = value),
+                    Err(refusal) => _ = refusals.insert(name, refusal),
+                }
+            }
             let stuck = wanted.values().find(|deletion| deletion.ended_by.is_none() && !candidates.contains_key(deletion.name));
             if let Some(refusal) = stuck.map(|stuck| would_finalize(stuck.name)).or(stranger.clone()) {
                 let is_workload = |name: &&Name| WORKLOADS.contains(&name.resource.as_str()) && !cluster.exists(name);
@@ -124,6 +127,16 @@ impl<'c> UndoPlan<'c> {
             for (name, refusal) in refusals {
                 candidates.remove(name);
                 plan.omit(cluster, wanted[name], refusal);
+            }
+        }
+        // A rescued object may since have lost its finalizer, or an owner that was going to return.
+        for (name, deletion) in taken_back {
+            let current = cluster.past.versions.current(name);
+            let Some(put) = current.filter(|put| put.created == deletion.created && cluster.is_live(name)) else { continue };
+            match admission.rescue(deletion, &candidates) {
+                Ok(None) => {}
+                Ok(value) => _ = candidates.insert(name, Candidate::over(put, value)),
+                Err(refusal) => plan.omit(cluster, deletion, refusal),
             }
         }
         for (name, candidate) in candidates.extract_if(.., |name, _| cluster.exists(name)) {
@@ -149,7 +162,7 @@ impl<'c> UndoPlan<'c> {
     /// The objects that are not back after all writes of this plan.
     pub fn missing(&self) -> BTreeSet<&'c Name> {
         let omitted = self.omitted.values().flatten().map(|omission| omission.name);
-        omitted.chain(self.displaced.keys().copied()).chain(self.unprotected.iter().copied()).collect()
+        omitted.chain(self.displaced.keys().copied()).collect()
     }
 
     /// The claims that return without their files.
@@ -256,9 +269,7 @@ impl<'c> UndoPlan<'c> {
             // An encrypted bitmap is left to the API server's repair.
             let marked = allocate(cluster.object(name, put), &addresses);
             if let Some(Ok(value)) = marked.map(|allocation| encode(allocation, &cluster.bytes(put))) {
-                let candidate =
-                    Candidate { put, edited: Some(value), needs: Vec::new(), addresses: Vec::new(), is_opaque: false };
-                self.allocations.push(Step { name, stage: 0, candidate });
+                self.allocations.push(Step { name, stage: 0, candidate: Candidate::over(put, Some(value)) });
             }
         }
     }
@@ -284,12 +295,6 @@ fn terminating_stranger(
         let command = format!("sudo bramble undo {}", shell_argument(&root.name.to_string()));
         is_recent.then(|| format!("{}. First run `{command}`", would_finalize(deletions[at].name)))
     })
-}
-
-fn has_lost_finalizer(cluster: &Cluster<'_>, deletion: &Deletion<'_>) -> bool {
-    let has_one = |put: &Version| !items(&cluster.object(deletion.name, put)["spec"]["finalizers"]).is_empty();
-    let current = cluster.past.versions.current(deletion.name);
-    deletion.name.resource == NAMESPACES && deletion.intact.is_some_and(has_one) && current.is_some_and(|put| !has_one(put))
 }
 
 /// The last deletion of a dependent that had returned, if it was probably the garbage collector's.

@@ -143,15 +143,6 @@ pub fn omissions(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
         lines.extend(commands.take(MAX_COMMANDS).map(|advice| format!("  {advice}")));
     }
     lines.extend(plan.displaced.iter().flat_map(|(name, put)| exchange(cluster, name, put)));
-    for namespace in &plan.unprotected {
-        let name = shell_argument(&namespace.name);
-        lines.push(format!(
-            "Warning: {namespace} has lost its finalizer, so a later deletion would leave its objects behind. Run:"
-        ));
-        lines.push(format!(
-            r#"  kubectl patch ns {name} -p '{{"spec":{{"finalizers":["kubernetes"]}}}}' --dry-run=client -o json | kubectl replace --raw /api/v1/namespaces/{name}/finalize -f -"#
-        ));
-    }
     lines
 }
 

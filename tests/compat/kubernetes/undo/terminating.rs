@@ -129,7 +129,7 @@ fn held_namespace(cluster: &Cluster) -> Vec<Value> {
     // The namespace controller does this at the end of a pass that has left nothing.
     let finalized = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "held"}}).to_string();
     cluster.plane.kubectl().run(&["replace", "--raw", "/api/v1/namespaces/held/finalize", "-f", "-"], &finalized).success();
-    cluster.follow(&Etcdctl::new(Version::Own, &cluster.server).run(&["undo", "namespace", "held", "--yes"]).text());
+    cluster.bramble("undo namespace held --yes");
 
     let revision = cluster.server.client().call(&key("a")).revision();
     cluster.kubectl(r#"-n held patch secret login -p {"stringData":{"a":"typo"}}"#);

@@ -3,6 +3,7 @@
 use super::*;
 
 const CART: &str = "example.com/carts/shop/a";
+const CLAIM: &str = "persistentvolumeclaims/shop/data";
 const OPERATOR: &str = "deployments/shop/operator";
 
 /// An operator has been removed with its definition, whose resource awaits the finalizer.
@@ -73,5 +74,37 @@ fn undo_that_is_killed_after_the_namespace_is_finished_by_the_next() {
     store.undo("-n shop", "secrets/shop/held configmaps/shop/a");
 
     store.put("namespaces/shop", json!({}));
-    assert_says(&store.undo("-n shop", ""), &["has lost its finalizer", "not everything is back"]);
+    store.undo("-n shop", "namespaces/shop");
+    assert_eq!(store.get("namespaces/shop")["spec"]["finalizers"], json!(["kubernetes"]));
+}
+
+#[test]
+fn rescue_needs_no_history() {
+    let store = Store::start();
+    let metadata = |finalizers| json!({"annotations": {"helm.sh/resource-policy": "keep"}, "finalizers": finalizers});
+    store.put(CLAIM, json!({"metadata": metadata(json!(["protection", "foregroundDeletion"]))}));
+    store.terminate(CLAIM);
+    store.server.client().call(&compact(store.pause()));
+    store.undo("-n shop", CLAIM);
+    assert_eq!(store.get(CLAIM), completed(CLAIM, json!({"metadata": metadata(json!(["protection"]))})));
+}
+
+#[test]
+fn rescued_claim_keeps_only_an_owner_that_returns() {
+    const OWNER: &str = "statefulsets/shop/db";
+    for is_applied_again in [false, true] {
+        let store = Store::start();
+        store.put(OWNER, json!({}));
+        store.put(CLAIM, owned_by(OWNER));
+        store.delete(OWNER);
+        store.terminate(CLAIM);
+        if is_applied_again {
+            store.put(OWNER, json!({"metadata": {"uid": "new"}}));
+            store.undo("-n shop", CLAIM);
+            assert_eq!(store.get(CLAIM)["metadata"]["ownerReferences"], json!([]));
+        } else {
+            store.undo("-n shop", &format!("{CLAIM} {OWNER}"));
+            assert_eq!(store.get(CLAIM), completed(CLAIM, owned_by(OWNER)));
+        }
+    }
 }
