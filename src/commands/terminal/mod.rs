@@ -31,5 +31,5 @@ mod wrap;
 
 pub(crate) use error::{CommandError, Result, failure, misuse};
 pub use exit::Exit;
-pub use prompt::{ADD_YES, Consent, DRY_RUN, Plan, Question, choose, choose_several, label, print_lines, warn};
+pub use prompt::{ADD_YES, Consent, DRY_RUN, Plan, Question, choose, choose_several, is_confirmed, label, print_lines, warn};
 pub use wrap::{LABEL_WIDTH, wrap_for};

@@ -48,6 +48,38 @@ pub fn with_elapsed<T>(step: &str, work: impl FnOnce() -> T) -> T {
     if stderr().is_terminal() { with_line(step, |_| work()) } else { work() }
 }
 
+/// The progress of a loop that polls, and prints other lines meanwhile.
+#[derive(Default)]
+pub struct StatusLine {
+    /// The last text, and the time at which it first appeared.
+    shown: Option<(String, Instant)>,
+}
+
+impl StatusLine {
+    /// Shows `text` and its age on a terminal. Elsewhere, it prints each new text as a line.
+    pub fn show(&mut self, text: &str) {
+        self.shown.take_if(|(shown, _)| shown != text);
+        let is_new = self.shown.is_none();
+        let (_, since) = self.shown.get_or_insert_with(|| (text.to_owned(), Instant::now()));
+        if stderr().is_terminal() {
+            draw(text, *since);
+        } else if is_new {
+            eprintln_lossy!("{text}.");
+        }
+    }
+
+    /// Erases the line, so that another can be printed.
+    pub fn clear(&self) {
+        if stderr().is_terminal() {
+            _ = write!(stderr(), "{ERASE_LINE}");
+        }
+    }
+}
+
+fn draw(text: &str, started: Instant) {
+    _ = stderr().write_all(format!("{ERASE_LINE}{text} ({} s)", started.elapsed().as_secs()).as_bytes());
+}
+
 /// Shows `text` and the elapsed time until `work` returns. Its callback replaces the text.
 fn with_line<T>(text: &str, work: impl FnOnce(&dyn Fn(String)) -> T) -> T {
     let (sender, updates) = mpsc::channel();
@@ -62,7 +94,7 @@ fn spawn_drawer(mut text: String, updates: mpsc::Receiver<String>) -> std::io::R
     let started = Instant::now();
     thread::Builder::new().name("progress".into()).spawn(move || {
         loop {
-            _ = stderr().write_all(format!("{ERASE_LINE}{text} ({} s)", started.elapsed().as_secs()).as_bytes());
+            draw(&text, started);
             match updates.recv_timeout(REDRAW_INTERVAL) {
                 Ok(update) => text = update,
                 Err(RecvTimeoutError::Timeout) => {}

@@ -123,10 +123,12 @@ fn confirm_on_terminal(question: &str, remedy: &str) -> Result<()> {
     if !stdin().is_terminal() {
         return Err(failure("there is no terminal on which to confirm this").unchanged().remedy(remedy));
     }
-    match ask(&format!("{question} [y/N] "))?.to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(failure("not confirmed").unchanged()),
-    }
+    if is_confirmed(question)? { Ok(()) } else { Err(failure("not confirmed").unchanged()) }
+}
+
+/// Asks `question`, and returns whether the answer is yes.
+pub fn is_confirmed(question: &str) -> Result<bool> {
+    Ok(matches!(ask(&format!("{question} [y/N] "))?.to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 
 fn ask(prompt: &str) -> Result<String> {

@@ -3,6 +3,8 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use rcgen::{ExtendedKeyUsagePurpose as Usage, KeyPair};
@@ -124,6 +126,30 @@ impl ControlPlane {
         }
     }
 
+    /// Runs a controller manager with additional flags, and restarts it whenever it exits, as a kubelet does.
+    pub fn supervise_controller_manager(&self, flags: &[&str]) -> Supervisor {
+        let (name, mut command) = self.files.controller("kube-controller-manager");
+        command.args(flags);
+        let dir = self.files.dir.clone();
+        let pid_file = dir.join(format!("{name}.pid"));
+        let path = pid_file.clone();
+        let (stop, stopped) = mpsc::channel();
+        let thread = std::thread::spawn(move || {
+            loop {
+                let mut component = Component::start(&dir, name, &mut command);
+                fs::write(&path, component.child.id().to_string()).unwrap();
+                while component.child.try_wait().unwrap().is_none() {
+                    if stopped.recv_timeout(POLL_INTERVAL).is_ok() {
+                        return;
+                    }
+                }
+                assert!(!component.log().contains("panic"), "{name} has panicked");
+                println!("restarting {name}");
+            }
+        });
+        Supervisor { pid_file, stop, thread: Some(thread) }
+    }
+
     fn wait_for_leader(&mut self, lease: &str) {
         until_within(&format!("{lease} to lead"), START_TIMEOUT, POLL_INTERVAL, || {
             self.assert_running();
@@ -131,8 +157,8 @@ impl ControlPlane {
         });
     }
 
-    fn run(&mut self, (name, command): (&'static str, Command)) {
-        self.components.push(Component::start(self._dir.path(), name, command));
+    fn run(&mut self, (name, mut command): (&'static str, Command)) {
+        self.components.push(Component::start(self._dir.path(), name, &mut command));
     }
 
     /// Restarts the components that exited because they could not renew their lease in time, as a
@@ -142,8 +168,8 @@ impl ControlPlane {
             let Component { name, child, .. } = &mut self.components[at];
             if CONTROLLERS.contains(name) && child.try_wait().unwrap().is_some() {
                 println!("restarting {name}");
-                let (name, command) = self.files.controller(name);
-                self.components[at] = Component::start(self._dir.path(), name, command);
+                let (name, mut command) = self.files.controller(name);
+                self.components[at] = Component::start(self._dir.path(), name, &mut command);
             }
         }
     }
@@ -219,6 +245,21 @@ impl ControlPlane {
     }
 }
 
+/// Keeps a component running until it is dropped.
+pub struct Supervisor {
+    /// Has the pid of the current process.
+    pub pid_file: PathBuf,
+    stop: mpsc::Sender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        let _ = self.stop.send(());
+        assert!(self.thread.take().unwrap().join().is_ok() || std::thread::panicking());
+    }
+}
+
 /// One process; its log is shown if the test fails.
 struct Component {
     name: &'static str,
@@ -227,7 +268,7 @@ struct Component {
 }
 
 impl Component {
-    fn start(dir: &Path, name: &'static str, mut command: Command) -> Component {
+    fn start(dir: &Path, name: &'static str, command: &mut Command) -> Component {
         let log = dir.join(format!("{name}.log"));
         let file = File::create(&log).unwrap();
         let child = command

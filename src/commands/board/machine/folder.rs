@@ -134,7 +134,8 @@ pub fn lock(dir: &Path) -> Result<File> {
     let file = File::open(dir).map_err(|error| Fault::io("open", dir, &error))?;
     match file.try_lock() {
         Err(fs::TryLockError::WouldBlock) => {
-            Err(failure("another `bramble cluster`, `k3s`, `restore`, `disk` or `backup` command is running").hint("wait for it"))
+            Err(failure("another `bramble cluster`, `k3s`, `restore`, `disk`, `undo` or `backup` command is running")
+                .hint("wait for it"))
         }
         // Some network file systems cannot lock a directory.
         Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(file),

@@ -18,6 +18,8 @@ pub enum Kind {
     Fresh,
     /// This board's part in a change of several servers.
     Servers,
+    /// An `undo` that stops k3s.
+    Undo,
 }
 
 /// The state in which an unfinished command has left the board.
@@ -55,15 +57,18 @@ impl Kind {
             Kind::Recover => "recover",
             Kind::Rejoin => "rejoin",
             Kind::Switch | Kind::Fresh | Kind::Servers => "k3s",
+            Kind::Undo => "undo",
         }
     }
 
     /// The commands of which nothing remains to be done once this one has succeeded, because it has settled the store.
     pub(super) fn completes(self) -> &'static [Kind] {
         match self {
-            Kind::Restore | Kind::Rejoin => &[Kind::Recover, Kind::Rejoin, Kind::Restore],
+            Kind::Restore => &[Kind::Recover, Kind::Rejoin, Kind::Restore, Kind::Undo],
+            Kind::Rejoin => &[Kind::Recover, Kind::Rejoin, Kind::Restore],
             Kind::Install | Kind::Recover => &[Kind::Recover, Kind::Rejoin],
             Kind::Fresh => &[Kind::Restore],
+            Kind::Undo => &[Kind::Undo],
             Kind::Backup | Kind::Disk | Kind::Switch | Kind::Servers => &[],
         }
     }
@@ -84,6 +89,7 @@ impl Progress {
             (Progress::Restoring | Progress::Begun(Kind::Restore), Kind::Fresh) => true,
             (_, Kind::Switch | Kind::Fresh | Kind::Servers) => false,
             (Progress::Begun(_) | Progress::Switching { is_current: false }, _) => true,
+            (_, Kind::Undo) => false,
             (_, Kind::Backup) => service.takes_backups,
             (Progress::HandingOver { has_the_data }, _) => has_the_data,
             (Progress::Moved, _) => kind == Kind::Disk,

@@ -19,7 +19,7 @@ use crate::board::machine::service::Service;
 use crate::terminal::{CommandError, Result, failure};
 
 /// The commands that leave a note, in the order in which to continue them.
-const NOTED: [Kind; 6] = [Kind::Disk, Kind::Restore, Kind::Recover, Kind::Rejoin, Kind::Install, Kind::Backup];
+const NOTED: [Kind; 7] = [Kind::Disk, Kind::Restore, Kind::Recover, Kind::Rejoin, Kind::Install, Kind::Backup, Kind::Undo];
 
 /// A command that was interrupted, or still runs.
 pub struct Pending {
@@ -48,7 +48,7 @@ pub fn read(data_dir: Option<&Path>) -> Vec<Pending> {
 
 /// Reads the command's own record, or else its note. `empty` is the service's data directory, if that has no store.
 fn read_one(kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
-    let note = fs::read_to_string(note_path(kind)).ok();
+    let note = note(kind);
     let moved_to = empty.and_then(|dirs| fs::read_link(dirs.moved_link()).ok());
     let (progress, line) = match (kind, moved_to) {
         (Kind::Disk, Some(target)) => (Progress::Moved, format!("sudo bramble disk {}", shell_word(&target))),
@@ -73,6 +73,11 @@ pub fn restore_line(keeps_yes: bool) -> String {
 /// Whether an interrupted run has left trial settings for the backups.
 pub fn is_on_trial() -> bool {
     Path::new(TRIAL_VARIABLES).exists()
+}
+
+/// The command line in the note of an unfinished command.
+pub fn note(kind: Kind) -> Option<String> {
+    fs::read_to_string(note_path(kind)).ok()
 }
 
 pub(super) fn note_path(kind: Kind) -> PathBuf {
@@ -134,7 +139,10 @@ pub fn publish() {
 impl Pending {
     /// Whether the command may have stopped the service, or taken its store.
     pub fn explains_outage(&self) -> bool {
-        self.progress != Progress::Begun(Kind::Backup) || is_on_trial()
+        match self.progress {
+            Progress::Begun(Kind::Backup) => is_on_trial(),
+            progress => progress != Progress::Begun(Kind::Undo),
+        }
     }
 
     /// The report for the status.
@@ -147,6 +155,7 @@ impl Pending {
             Progress::Restoring | Progress::Begun(Kind::Restore) => ("restore-unfinished", "A restore"),
             Progress::Moved | Progress::Begun(Kind::Disk) => ("move-unfinished", "A move of the store"),
             Progress::Begun(Kind::Backup) => ("backup-unfinished", "A change of the backups"),
+            Progress::Begun(Kind::Undo) => ("undo-unfinished", "An undo that restarts k3s"),
             Progress::Begun(_) => ("cluster-unfinished", "A change of this board's member"),
         };
         Finding::new(id, severity, format!("{subject} has not finished: unless it still runs, repeat it.")).run(self.line.clone())

@@ -61,7 +61,7 @@ pub struct Admission<'a, 'c> {
     /// The absent and the terminating objects of the mistake.
     wanted: &'a BTreeMap<&'c Name, &'a Deletion<'c>>,
     /// The objects of the mistake that have returned already.
-    returned: BTreeSet<&'c Name>,
+    returned: &'a BTreeSet<&'c Name>,
     resources: Vec<&'c str>,
     /// The Service that has each address, or is about to get it.
     holders: BTreeMap<Address, &'c Name>,
@@ -72,7 +72,11 @@ pub struct Admission<'a, 'c> {
 }
 
 impl<'a, 'c> Admission<'a, 'c> {
-    pub fn new(cluster: &'c Cluster<'c>, wanted: &'a BTreeMap<&'c Name, &'a Deletion<'c>>, returned: BTreeSet<&'c Name>) -> Self {
+    pub fn new(
+        cluster: &'c Cluster<'c>,
+        wanted: &'a BTreeMap<&'c Name, &'a Deletion<'c>>,
+        returned: &'a BTreeSet<&'c Name>,
+    ) -> Self {
         let mut holders = BTreeMap::new();
         for (name, put) in cluster.past.versions.existing("services") {
             holders.extend(addresses::of_service(&cluster.object(name, put)).into_iter().map(|address| (address, name)));

@@ -1,7 +1,6 @@
 //! Finds the mistake that the operator has named, and asks wherever the history does not tell.
 
 use bramble_core::backup::{At, format_time};
-use bramble_core::escape::shell_argument;
 use bramble_core::host::system_time;
 
 use super::super::past::{Backups, DEFAULT_SPAN, Relation};
@@ -142,11 +141,10 @@ impl Command<'_> {
         for part in &parts {
             println_escaped!("  {} --yes", report::undo_command(part.roots()[0], part.intact_at, view));
         }
-        let scope = if query.namespace.is_empty() { String::new() } else { format!(" -n {}", shell_argument(query.namespace)) };
-        let all = report::command(&format!("undo{scope} --since {} --yes", mistake.intact_at), view);
+        let all = report::since_command(query.namespace, mistake.intact_at, view);
         Err(failure("it is unknown which of these were the mistake")
             .unchanged()
-            .remedy(format!("Run the lines that you want, or for all: {all}")))
+            .remedy(format!("Run the lines that you want, or for all: {all} --yes")))
     }
 
     /// Names the other mistakes in `namespace`, because one command can look like several.

@@ -22,6 +22,10 @@ pub struct Mistake {
     pub begun_by: i64,
     /// The revision at which this command began to undo it.
     pub undone_from: i64,
+    /// The controllers that had seen it deleted nothing after this revision.
+    pub controllers_stopped_by: i64,
+    /// The released volumes whose files the operator has given up.
+    pub abandoned_volumes: BTreeSet<Name>,
 }
 
 impl Mistake {
@@ -37,6 +41,8 @@ impl Mistake {
             intact_at: all().map(Deletion::intact_at).min()?,
             begun_by: all().map(|root| root.begun_by).min()?,
             undone_from: i64::MAX,
+            controllers_stopped_by: i64::MAX,
+            abandoned_volumes: BTreeSet::new(),
         })
     }
 
@@ -67,6 +73,11 @@ impl Mistake {
         BTreeSet::from_iter(self.roots.iter().map(|(name, _)| name)).into_iter().collect()
     }
 
+    /// The namespaces of those objects, and those among them.
+    pub fn namespaces(&self) -> BTreeSet<&str> {
+        self.roots.iter().map(|(name, _)| namespace_of(name)).filter(|namespace| !namespace.is_empty()).collect()
+    }
+
     /// The deletions of those objects, and the deletions that they have caused or would have caused.
     pub fn members<'d, 'c>(&self, deletions: &'d [Deletion<'c>]) -> Vec<&'d Deletion<'c>> {
         let mut roots = BTreeSet::from_iter(self.root_indexes(deletions));
@@ -76,6 +87,7 @@ impl Mistake {
         let rescued = Vec::from_iter((0..deletions.len()).filter(|at| is_just_back(at) && is_own(at)).map(|at| &deletions[at]));
         let is_late_part = |part: &Deletion<'_>| {
             part.begun_by > self.undone_from
+                && part.begun_by <= self.controllers_stopped_by
                 && part.created <= self.undone_from
                 && rescued.iter().any(|whole| whole.name == part.name || whole.contains(part))
         };
@@ -180,7 +192,7 @@ fn bursts(cluster: &Cluster<'_>, deletions: &[Deletion<'_>]) -> Vec<Vec<usize>> 
     for (_, at) in BTreeSet::from_iter(roots.map(|(at, root)| (root.begun_by, at))) {
         let root = &deletions[at];
         let is_namespace = root.name.resource == NAMESPACES;
-        let namespace = if is_namespace { &root.name.name } else { &root.name.namespace };
+        let namespace = namespace_of(root.name);
         let continues = |burst: &Burst<'_>| {
             let previous = &deletions[burst.roots[burst.roots.len() - 1]];
             // A gap hides whether a cluster-wide object went at the same time.
@@ -236,6 +248,11 @@ fn named(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], target: &Target, nam
     };
     let found = deletions.iter().enumerate().filter(|(_, deletion)| is_named(deletion));
     BTreeSet::from_iter(found.map(|(at, deletion)| (deletion.begun_by, at))).into_iter().map(|(_, at)| at).collect()
+}
+
+/// The namespace that the object is, or is in.
+fn namespace_of(name: &Name) -> &str {
+    if name.resource == NAMESPACES { &name.name } else { &name.namespace }
 }
 
 /// The deletion with the lowest number gives a mistake its title.

@@ -1,9 +1,9 @@
 //! Decides what an undo writes, and what it leaves out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use bramble_core::escape::shell_argument;
+use bramble_core::host::system_time;
 
 use super::super::decode::decode;
 use super::super::fields::{text, time};
@@ -13,28 +13,42 @@ use super::super::past::Version;
 use super::addresses::{RANGES, allocate};
 use super::admission::{Admission, Candidate, Refusal, encode, is_gone, volume_of};
 use super::cluster::{Cluster, uid};
-use super::deletions::{Deletion, K3S_CHARTS, is_derived, last_of, root_of};
+use super::deletions::{Deletion, is_derived, last_of, root_of};
+use super::hazards;
 use super::mistakes::Mistake;
-use super::order::{has_owner, places};
+use super::order::{is_gate, places};
+use super::workloads::{self, expected_pods, is_workload};
 
-/// The resources that can start an operator, which would run the finalizers of whatever is still terminating.
-const WORKLOADS: [&str; 9] = [
-    "cronjobs",
-    "daemonsets",
-    "deployments",
-    "jobs",
-    "pods",
-    "replicasets",
-    "replicationcontrollers",
-    "statefulsets",
-    K3S_CHARTS,
-];
+/// A deletion that takes longer is taken to be stuck. Pods have 30 seconds to end.
+const MAX_DELETION_TIME: Duration = Duration::from_secs(120);
+
+type DeletionsByName<'d, 'c> = BTreeMap<&'c Name, &'d Deletion<'c>>;
+type Candidates<'c> = BTreeMap<&'c Name, Candidate<'c>>;
 
 /// One key to write.
 pub struct Step<'c> {
     pub name: &'c Name,
-    pub stage: u8,
     pub candidate: Candidate<'c>,
+}
+
+/// The part of a plan that may be written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// The terminating objects.
+    Rescue,
+    /// Also the absent ones, except the gates.
+    Create,
+    /// Also the gates, if the workloads have their Pods.
+    All,
+}
+
+/// The objects of a mistake, by their present state.
+#[derive(Default)]
+struct States<'d, 'c> {
+    /// The absent and the terminating ones.
+    wanted: DeletionsByName<'d, 'c>,
+    returned: BTreeSet<&'c Name>,
+    taken_back: DeletionsByName<'d, 'c>,
 }
 
 /// An object that does not return.
@@ -47,116 +61,78 @@ pub struct Omission<'c> {
 /// The decisions about one mistake.
 #[derive(Default)]
 pub struct UndoPlan<'c> {
-    /// The changed bitmaps of the allocators.
-    pub allocations: Vec<Step<'c>>,
-    /// The terminating objects to take back. Nothing else is written until there are none.
+    /// The released volumes that get the policy Retain before the rescues, which cannot wait and may start their provisioner.
+    pub retentions: Vec<Step<'c>>,
+    /// The terminating objects to take back. Nothing is created until there are none.
     pub rescues: Vec<Step<'c>>,
+    /// The changed bitmaps of the allocators.
+    allocations: Vec<Step<'c>>,
     /// The objects to create, in order.
     pub steps: Vec<Step<'c>>,
+    /// The number of steps before the first gate.
+    ungated: usize,
     pub omitted: BTreeMap<Refusal, Vec<Omission<'c>>>,
     /// The Pods and the released volumes whose deletion has to end first, each with the time at which it began.
-    pub awaited: BTreeMap<&'c Name, Option<SystemTime>>,
+    awaited: BTreeMap<&'c Name, Option<SystemTime>>,
     /// The volumes that are deleted with their files when their claims have gone.
     pub endangered: BTreeSet<Name>,
-    /// The garbage collector must discover a definition before the objects that it could mistake for orphans return.
-    pub awaits_discovery: bool,
+    /// The released volumes for whose sake the workloads are withheld.
+    pub spared: Vec<&'c Name>,
     /// The claims and Secrets that cannot return, because a newer one has the name, each with its last intact value.
     pub displaced: BTreeMap<&'c Name, &'c Version>,
+    /// The other objects that exist again under the same name, but are not the deleted ones.
+    pub replaced: BTreeSet<&'c Name>,
+    /// The objects that had returned, but whose names belong to other ones now.
+    pub recreated: BTreeSet<&'c Name>,
+    /// The returned and the rescued workloads that should have Pods.
+    pub workloads: BTreeSet<&'c Name>,
+    /// Those of them that have too few.
+    pub without_pods: Vec<&'c Name>,
+    /// Whether controllers that have seen the deletions could work against the undo.
+    pub needs_restart: bool,
     /// The last revision at which the deletion of a further object began.
     pub last_loss: i64,
     /// The namespaces that the mistake concerns.
     namespaces: BTreeSet<&'c str>,
-    /// The other objects that exist again under the same name, but are not the deleted ones.
-    replaced: BTreeSet<&'c Name>,
 }
 
 impl<'c> UndoPlan<'c> {
     pub fn new(cluster: &'c Cluster<'c>, deletions: &[Deletion<'c>], mistake: &Mistake) -> UndoPlan<'c> {
         let members = mistake.members(deletions);
         let mut plan = UndoPlan::default();
-        let mut wanted = BTreeMap::new();
-        let mut returned = BTreeSet::new();
-        let mut taken_back = BTreeMap::new();
-        for &deletion in &members {
-            let name = deletion.name;
-            plan.namespaces.insert(&name.namespace);
-            plan.last_loss = plan.last_loss.max(deletion.begun_by);
-            match deletion.ended_by {
-                _ if plan.displaced.contains_key(name) => {}
-                None => match plan.must_end(cluster, name) {
-                    Some(refusal) => plan.omit(cluster, deletion, refusal),
-                    None => _ = wanted.insert(name, deletion),
-                },
-                Some(_) if deletion.was_taken_back => _ = taken_back.insert(name, deletion),
-                Some(_) if deletion.is_replaced => plan.displaced.extend(deletion.intact.map(|put| (name, put))),
-                Some(_) if deletion.was_undone => {
-                    returned.insert(name);
-                    wanted.extend(collected_again(cluster, deletions, name).map(|again| (name, again)));
-                }
-                Some(_) if cluster.exists(name) => _ = plan.replaced.insert(name),
-                Some(_) => _ = wanted.entry(name).or_insert(deletion),
-            }
-        }
-        plan.add_volumes(cluster, deletions, &mut wanted);
-
-        let mut admission = Admission::new(cluster, &wanted, returned);
-        let mut candidates = BTreeMap::new();
-        for (name, deletion) in &wanted {
-            match admission.admit(deletion) {
-                Ok(candidate) => _ = candidates.insert(*name, candidate),
-                Err(refusal) => plan.omit(cluster, deletion, refusal),
-            }
-        }
-        let stranger = terminating_stranger(cluster, deletions, mistake, &wanted);
-        loop {
-            let mut refusals = BTreeMap::from_iter(unmet_needs(cluster, &candidates, &wanted));
-            for name in Vec::from_iter(candidates.keys().copied().filter(|name| cluster.exists(name))) {
-                match admission.rescue(wanted[name], &candidates) {
-                    Ok(value) => _ = candidates.entry(name).and_modify(|candidate| candidate.edited = value),
-                    Err(refusal) => _ = refusals.insert(name, refusal),
-                }
-            }
-            let stuck = wanted.values().find(|deletion| deletion.ended_by.is_none() && !candidates.contains_key(deletion.name));
-            if let Some(refusal) = stuck.map(|stuck| would_finalize(stuck.name)).or(stranger.clone()) {
-                let is_workload = |name: &&Name| WORKLOADS.contains(&name.resource.as_str()) && !cluster.exists(name);
-                refusals.extend(candidates.keys().copied().filter(is_workload).map(|name| (name, refusal.clone())));
-            }
-            if refusals.is_empty() {
-                break;
-            }
-            for (name, refusal) in refusals {
-                candidates.remove(name);
-                plan.omit(cluster, wanted[name], refusal);
-            }
-        }
-        // A rescued object may since have lost its finalizer, or an owner that was going to return.
-        for (name, deletion) in taken_back {
-            let current = cluster.past.versions.current(name);
-            let Some(put) = current.filter(|put| put.created == deletion.created && cluster.is_live(name)) else { continue };
-            match admission.rescue(deletion, &candidates) {
-                Ok(None) => {}
-                Ok(value) => _ = candidates.insert(name, Candidate::over(put, value)),
-                Err(refusal) => plan.omit(cluster, deletion, refusal),
-            }
-        }
-        for (name, candidate) in candidates.extract_if(.., |name, _| cluster.exists(name)) {
-            plan.rescues.push(Step { name, stage: 0, candidate });
-        }
-        // These would delete the others again.
-        plan.rescues.sort_by_key(|step| ![NAMESPACES, DEFINITIONS].contains(&step.name.resource.as_str()));
-        let definitions = members
-            .iter()
-            .filter(|member| member.name.resource == DEFINITIONS && member.ended_by.is_some() && !member.was_taken_back);
-        let defined = Vec::from_iter(definitions.map(|member| member.name.name.as_str()));
-        plan.awaits_discovery =
-            candidates.iter().any(|(name, candidate)| has_owner(candidate) && defined.contains(&name.resource.as_str()));
-        let mut order = Vec::from_iter(places(&candidates).into_iter().map(|(name, place)| (place, name)));
-        order.sort_unstable();
-        for (place, name) in order {
-            plan.steps.extend(candidates.remove(name).map(|candidate| Step { name, stage: place.stage, candidate }));
-        }
+        let mut states = plan.classify(cluster, deletions, &members);
+        plan.add_volumes(cluster, deletions, &mut states.wanted);
+        plan.add_workloads(cluster, &states);
+        let candidates = plan.admit(cluster, deletions, mistake, &states);
+        plan.add_steps(cluster, candidates);
         plan.add_allocations(cluster);
+
+        let owners = BTreeSet::from_iter(states.wanted.values().flat_map(|deletion| &deletion.owner_uids));
+        plan.needs_restart = !plan.rescues.is_empty()
+            || !states.taken_back.is_empty()
+            || plan.steps.iter().any(|step| is_container(step.name))
+            || members.iter().any(|member| owners.contains(&member.uid));
         plan
+    }
+
+    /// Whether anything is left to write or to wait for.
+    pub fn has_work(&self) -> bool {
+        !(self.rescues.is_empty() && self.steps.is_empty() && self.without_pods.is_empty() && self.awaited().is_empty())
+    }
+
+    /// The changes to other objects that must come first, and the objects to write next.
+    pub fn next_writes(&self, phase: Phase) -> (&[Step<'c>], &[Step<'c>]) {
+        if phase == Phase::Rescue || !self.retentions.is_empty() || !self.rescues.is_empty() {
+            return (&self.retentions, &self.rescues);
+        }
+        let are_gates_due = phase == Phase::All && self.ungated == 0 && self.without_pods.is_empty();
+        (&self.allocations, if are_gates_due { &self.steps } else { &self.steps[..self.ungated] })
+    }
+
+    /// The deletions that must end first, unless they seem stuck.
+    pub fn awaited(&self) -> Vec<&'c Name> {
+        let oldest = system_time().checked_sub(MAX_DELETION_TIME);
+        self.awaited.iter().filter(|(_, began)| **began > oldest).map(|(name, _)| *name).collect()
     }
 
     /// The objects that are not back after all writes of this plan.
@@ -172,16 +148,6 @@ impl<'c> UndoPlan<'c> {
             .filter(|step| step.name.resource == CLAIMS && step.candidate.edited.is_some())
             .map(|step| step.name)
             .collect()
-    }
-
-    /// Whether the namespace controller may be in its last pass. No write stops that, and it would end by removing the finalizer.
-    pub fn may_be_emptying(&self) -> bool {
-        let holds_nothing = |namespace: &str| !self.rescues.iter().any(|step| step.name.namespace == namespace);
-        let has_lost =
-            |namespace: &str| self.steps.iter().any(|step| step.name.namespace == namespace && step.name.resource != "pods");
-        self.rescues
-            .iter()
-            .any(|step| step.name.resource == NAMESPACES && holds_nothing(&step.name.name) && has_lost(&step.name.name))
     }
 
     /// The existing objects beside the deleted ones that are no longer as they were at `revision`.
@@ -203,6 +169,166 @@ impl<'c> UndoPlan<'c> {
                 self.replaced.contains(name) || is_beside(name) && !self.displaced.contains_key(name) && has_changed(name)
             })
             .collect()
+    }
+
+    fn classify<'d>(
+        &mut self,
+        cluster: &Cluster<'_>,
+        deletions: &'d [Deletion<'c>],
+        members: &[&'d Deletion<'c>],
+    ) -> States<'d, 'c> {
+        let mut states = States::default();
+        for &deletion in members {
+            let name = deletion.name;
+            self.namespaces.insert(&name.namespace);
+            self.last_loss = self.last_loss.max(deletion.begun_by);
+            let is_deleted_again = || last_of(deletions, name).is_some_and(|last| deletions[last].since != deletion.since);
+            if deletion.was_undone && is_deleted_again() && cluster.current(name).is_some_and(|now| uid(&now) != deletion.uid) {
+                self.recreated.insert(name);
+            }
+            match deletion.ended_by {
+                _ if self.displaced.contains_key(name) => {}
+                None => match self.must_end(cluster, name) {
+                    Some(refusal) => self.omit(cluster, deletion, refusal),
+                    None => _ = states.wanted.insert(name, deletion),
+                },
+                Some(_) if deletion.was_taken_back => _ = states.taken_back.insert(name, deletion),
+                Some(_) if deletion.is_replaced => self.displaced.extend(deletion.intact.map(|put| (name, put))),
+                Some(_) if deletion.was_undone => {
+                    states.returned.insert(name);
+                    states.wanted.extend(collected_again(cluster, deletions, name).map(|again| (name, again)));
+                }
+                Some(_) if cluster.exists(name) => _ = self.replaced.insert(name),
+                Some(_) => _ = states.wanted.entry(name).or_insert(deletion),
+            }
+        }
+        states
+    }
+
+    fn add_workloads(&mut self, cluster: &'c Cluster<'c>, states: &States<'_, 'c>) {
+        self.workloads.extend(states.returned.iter().filter(|name| is_workload(name)));
+        for &name in states.taken_back.keys().chain(states.wanted.keys()).filter(|name| cluster.exists(name)) {
+            if name.resource == NAMESPACES {
+                self.workloads.extend(workloads::in_namespace(cluster, &name.name));
+            } else {
+                self.workloads.insert(name);
+            }
+        }
+        self.workloads
+            .retain(|name| cluster.is_live(name) && expected_pods(name, &cluster.current(name).unwrap_or_default()) > 0);
+        self.without_pods = workloads::lacking_pods(cluster, &self.workloads);
+    }
+
+    /// Returns the objects that can be written together, and omits the others.
+    fn admit(
+        &mut self,
+        cluster: &'c Cluster<'c>,
+        deletions: &[Deletion<'c>],
+        mistake: &Mistake,
+        states: &States<'_, 'c>,
+    ) -> Candidates<'c> {
+        let wanted = &states.wanted;
+        let mut admission = Admission::new(cluster, wanted, &states.returned);
+        let mut candidates = BTreeMap::new();
+        for (name, deletion) in wanted {
+            match admission.admit(deletion) {
+                Ok(candidate) => _ = candidates.insert(*name, candidate),
+                Err(refusal) => self.omit(cluster, deletion, refusal),
+            }
+        }
+        let mut refusals = self.protect_volumes(cluster, mistake, states, &candidates);
+        let hazard = hazards::terminating_stranger(cluster, deletions, mistake, wanted)
+            .or(self.spared.first().map(|volume| hazards::would_reclaim(volume)));
+        loop {
+            refusals.extend(hazards::unserved_gates(cluster, &candidates, &self.workloads));
+            refusals.extend(unmet_needs(cluster, &candidates, wanted));
+            let (existing, absent): (Vec<_>, Vec<_>) = candidates.keys().copied().partition(|name| cluster.exists(name));
+            for name in existing {
+                match admission.rescue(wanted[name], &candidates) {
+                    Ok(value) => _ = candidates.entry(name).and_modify(|candidate| candidate.edited = value),
+                    Err(refusal) => _ = refusals.insert(name, refusal),
+                }
+            }
+            let stuck = wanted.values().find(|deletion| deletion.ended_by.is_none() && !candidates.contains_key(deletion.name));
+            if let Some(refusal) = stuck.map(|stuck| hazards::would_finalize(stuck.name)).or(hazard.clone())
+                && absent.iter().any(|name| is_workload(name))
+            {
+                for name in absent.into_iter().filter(|name| is_workload(name) || is_gate(name)) {
+                    refusals.insert(name, refusal.clone());
+                }
+            }
+            if refusals.is_empty() {
+                break;
+            }
+            for (name, refusal) in std::mem::take(&mut refusals) {
+                candidates.remove(name);
+                self.omit(cluster, wanted[name], refusal);
+            }
+        }
+        // A rescued object may since have lost its finalizer, or an owner that was going to return.
+        for (name, deletion) in &states.taken_back {
+            let current = cluster.past.versions.current(name);
+            let Some(put) = current.filter(|put| put.created == deletion.created && cluster.is_live(name)) else { continue };
+            match admission.rescue(deletion, &candidates) {
+                Ok(None) => {}
+                Ok(value) => _ = candidates.insert(name, Candidate::over(put, value)),
+                Err(refusal) => self.omit(cluster, deletion, refusal),
+            }
+        }
+        candidates
+    }
+
+    /// Keeps the released volumes from a provisioner among the `candidates`. Returns the rescues that this rules out.
+    fn protect_volumes(
+        &mut self,
+        cluster: &'c Cluster<'c>,
+        mistake: &Mistake,
+        states: &States<'_, 'c>,
+        candidates: &Candidates<'c>,
+    ) -> BTreeMap<&'c Name, Refusal> {
+        let (rescued, absent): (Vec<_>, Vec<_>) = candidates
+            .keys()
+            .copied()
+            .filter(|name| hazards::revives_workloads(cluster, name))
+            .partition(|name| cluster.exists(name));
+        let is_reviving = !rescued.is_empty() || !states.taken_back.is_empty() && !self.without_pods.is_empty();
+        let mut refusals = BTreeMap::new();
+        for (volume, put) in hazards::released_volumes(cluster) {
+            if mistake.abandoned_volumes.contains(volume) {
+                continue;
+            }
+            if is_reviving {
+                match hazards::retain(cluster, volume, put) {
+                    Ok(candidate) => {
+                        self.retentions.push(Step { name: volume, candidate });
+                        self.endangered.remove(volume);
+                        continue;
+                    }
+                    Err(_) => refusals.extend(rescued.iter().map(|name| (*name, hazards::would_reclaim(volume)))),
+                }
+            }
+            if is_reviving || !absent.is_empty() {
+                self.spared.push(volume);
+                self.endangered.insert(volume.clone());
+                // A provisioner that still runs deletes it within seconds.
+                self.awaited.entry(volume).or_insert(cluster.past.clock.date(put.revision));
+            }
+        }
+        refusals
+    }
+
+    fn add_steps(&mut self, cluster: &Cluster<'_>, mut candidates: Candidates<'c>) {
+        for (name, candidate) in candidates.extract_if(.., |name, _| cluster.exists(name)) {
+            self.rescues.push(Step { name, candidate });
+        }
+        // These would delete the others again.
+        self.rescues.sort_by_key(|step| !is_container(step.name));
+        let mut order = Vec::from_iter(places(&candidates).into_iter().map(|(name, place)| (place, name)));
+        order.sort_unstable();
+        self.ungated = order.partition_point(|(place, _)| !place.awaits_pods);
+        for (_, name) in order {
+            self.steps.extend(candidates.remove(name).map(|candidate| Step { name, candidate }));
+        }
     }
 
     /// The reason why the deletion in progress of `name` is never taken back, if there is one.
@@ -227,12 +353,7 @@ impl<'c> UndoPlan<'c> {
     }
 
     /// Adds the retained or terminating volumes of the wanted claims, whenever they were deleted, and notes those that are being reclaimed.
-    fn add_volumes<'d>(
-        &mut self,
-        cluster: &'c Cluster<'c>,
-        deletions: &'d [Deletion<'c>],
-        wanted: &mut BTreeMap<&'c Name, &'d Deletion<'c>>,
-    ) {
+    fn add_volumes<'d>(&mut self, cluster: &'c Cluster<'c>, deletions: &'d [Deletion<'c>], wanted: &mut DeletionsByName<'d, 'c>) {
         for claim in Vec::from_iter(wanted.values().copied().filter(|deletion| deletion.name.resource == CLAIMS)) {
             let name = claim.intact.and_then(|put| volume_of(&cluster.object(claim.name, put)));
             let Some(volume) = name.and_then(|name| cluster.past.versions.generations(&name).last()) else { continue };
@@ -269,39 +390,22 @@ impl<'c> UndoPlan<'c> {
             // An encrypted bitmap is left to the API server's repair.
             let marked = allocate(cluster.object(name, put), &addresses);
             if let Some(Ok(value)) = marked.map(|allocation| encode(allocation, &cluster.bytes(put))) {
-                self.allocations.push(Step { name, stage: 0, candidate: Candidate::over(put, Some(value)) });
+                self.allocations.push(Step { name, candidate: Candidate::over(put, Some(value)) });
             }
         }
     }
 }
 
-fn would_finalize(stuck: &Name) -> Refusal {
-    format!("{stuck} is still being deleted, and an operator that returns could finish that")
-}
-
-/// The reason to withhold the workloads, if a custom resource outside the mistake has been terminating since about its time. Nothing
-/// tells which operator it waits for.
-fn terminating_stranger(
-    cluster: &Cluster<'_>,
-    deletions: &[Deletion<'_>],
-    mistake: &Mistake,
-    wanted: &BTreeMap<&Name, &Deletion<'_>>,
-) -> Option<Refusal> {
-    let is_stranger =
-        |other: &Deletion<'_>| other.ended_by.is_none() && other.name.definition().is_some() && !wanted.contains_key(other.name);
-    (0..deletions.len()).filter(|at| is_stranger(&deletions[*at])).find_map(|at| {
-        let root = &deletions[root_of(deletions, at)];
-        let is_recent = !root.is_routine && !cluster.past.clock.has_pause(deletions[at].begun_by, mistake.intact_at);
-        let command = format!("sudo bramble undo {}", shell_argument(&root.name.to_string()));
-        is_recent.then(|| format!("{}. First run `{command}`", would_finalize(deletions[at].name)))
-    })
+/// Whether the deletion of `name` takes others along, although it does not own them.
+fn is_container(name: &Name) -> bool {
+    [NAMESPACES, DEFINITIONS].contains(&name.resource.as_str())
 }
 
 /// The last deletion of a dependent that had returned, if it was probably the garbage collector's.
 fn collected_again<'d, 'c>(cluster: &Cluster<'_>, deletions: &'d [Deletion<'c>], name: &Name) -> Option<&'d Deletion<'c>> {
     let last = last_of(deletions, name)?;
     let root = &deletions[root_of(deletions, last)];
-    (!cluster.exists(name) && root.is_routine && !root.owner_uids.is_empty()).then(|| &deletions[last])
+    (!cluster.is_live(name) && root.is_routine && !root.owner_uids.is_empty()).then(|| &deletions[last])
 }
 
 /// The candidates that need an object which neither stays nor returns, or that need each other.

@@ -17,6 +17,7 @@ use super::super::names::{CLAIMS, NAMESPACES, Name, PREFIX, VOLUMES, enumerate};
 use super::super::past::{Generation, Version};
 use super::admission::{advice_to_retain, volume_of};
 use super::cluster::Cluster;
+use super::controllers::Restart;
 use super::mistakes::Mistake;
 use super::plan::{Step, UndoPlan};
 use crate::terminal::{CommandError, failure};
@@ -76,6 +77,8 @@ pub fn summary(cluster: &Cluster<'_>, mistake: &Mistake, plan: &UndoPlan<'_>, su
             &names(plan, &|step| step.name.namespace.is_empty() && step.name.resource != NAMESPACES)[..],
         ),
         ("These claims get their volumes back", &names(plan, &|step| step.name.resource == CLAIMS && has_volume(step))),
+        ("Wait for Kubernetes to finish deleting these", &plan.awaited()),
+        ("These have yet to get their Pods", &plan.without_pods),
         ("These have changed since, and stay as they are now", survivors),
     ] {
         if !names.is_empty() {
@@ -83,6 +86,22 @@ pub fn summary(cluster: &Cluster<'_>, mistake: &Mistake, plan: &UndoPlan<'_>, su
         }
     }
     lines
+}
+
+/// The line about what restarts.
+pub fn restart(restart: Restart) -> String {
+    match restart {
+        Restart::Election(time) => format!(
+            "- Restart the controller manager, which takes about {} s to exit. With k3s, that restarts the leading server. Pods \
+             keep running.",
+            time.as_secs()
+        ),
+        Restart::K3s => "- Stop k3s for the writes, and start it again. Pods keep running.".to_owned(),
+        Restart::Unavailable => "Warning: the controller manager remembers the deletion, and this command cannot restart it. It \
+                                 is safer to stop kube-controller-manager first, and to start it when this command waits for it."
+            .to_owned(),
+        Restart::AlreadyStopped => "- Kubernetes is not running, so nothing restarts.".to_owned(),
+    }
 }
 
 /// Describes an object that grants access. A role or an account does so through the bindings that still name it.
@@ -123,6 +142,10 @@ pub fn warnings(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
     }
     for (words, names) in [
         ("the files of these claims are gone with their volumes, so they get new, empty ones", plan.emptied()),
+        (
+            "these released volumes get the policy Retain, because a rescued provisioner would delete their files",
+            plan.retentions.iter().map(|step| step.name).collect(),
+        ),
         ("these cannot be decrypted here, so their owners are not checked", names(plan, &|step| step.candidate.is_opaque)),
     ] {
         if !names.is_empty() {
@@ -214,7 +237,7 @@ fn kept_volume(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Option<Name
 }
 
 /// The warnings that cannot wait.
-fn endangered_volumes(plan: &UndoPlan<'_>) -> Vec<String> {
+pub fn endangered_volumes(plan: &UndoPlan<'_>) -> Vec<String> {
     let warning = |volume| format!("Warning: {volume} is about to lose its files. {}.", advice_to_retain(volume));
     plan.endangered.iter().map(warning).collect()
 }
@@ -228,6 +251,21 @@ pub fn undo_command(name: &Name, revision: i64, view: &View) -> String {
     command(&format!("undo {} --since {revision}", shell_argument(&name.to_string())), view)
 }
 
+/// The command that continues the undo of `mistake`.
+pub fn repeat_command(mistake: &Mistake, view: &View) -> String {
+    match (&mistake.roots()[..], &Vec::from_iter(mistake.namespaces())[..]) {
+        ([root], _) if root.resource != NAMESPACES => undo_command(root, mistake.intact_at, view),
+        (_, [namespace]) => since_command(namespace, mistake.intact_at, view),
+        _ => since_command("", mistake.intact_at, view),
+    }
+}
+
+/// The command for the deletions after `revision` in `namespace`, or in all if that is empty.
+pub fn since_command(namespace: &str, revision: i64, view: &View) -> String {
+    let scope = if namespace.is_empty() { String::new() } else { format!(" -n {}", shell_argument(namespace)) };
+    command(&format!("undo{scope} --since {revision}"), view)
+}
+
 fn export_advice(name: &Name, revision: i64, view: &View) -> String {
     let reveal = if name.resource == "secrets" { " --show-secrets" } else { "" };
     let words = format!("registry get {} --at {revision} --export{reveal}", shell_argument(&name.to_string()));
@@ -235,7 +273,7 @@ fn export_advice(name: &Name, revision: i64, view: &View) -> String {
 }
 
 /// A command line that reads the same backups as this one.
-pub fn command(words: &str, view: &View) -> String {
+fn command(words: &str, view: &View) -> String {
     let mut command = format!("sudo bramble {words}");
     let flags = [
         ("backup", view.backup.as_ref()),

@@ -3,9 +3,10 @@
 //! Each object gets a transaction of its own. A client of the API server resumes a watch after the last resource version that it has
 //! seen, and would miss further objects of that revision. The transactions are pipelined, so they share their syncs.
 
-use std::collections::VecDeque;
-use std::time::Duration;
+use std::collections::{BTreeSet, VecDeque};
+use std::time::{Duration, UNIX_EPOCH};
 
+use bramble_core::host::system_time;
 use bramble_core::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use bramble_core::pb::etcdserverpb::request_op::Request;
 use bramble_core::pb::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest, TxnResponse};
@@ -13,8 +14,7 @@ use bramble_core::pb::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest,
 use super::super::names::{NAMESPACES, Name};
 use super::admission::Need;
 use super::cluster::Cluster;
-use super::order::MAIN_STAGE;
-use super::plan::{Step, UndoPlan};
+use super::plan::Step;
 use crate::client::{CallId, Connection, Failure, Method, block_on, timeout_after};
 use crate::frontend::session::Session;
 use crate::terminal::Exit;
@@ -22,59 +22,58 @@ use crate::terminal::progress::with_elapsed;
 
 const MAX_CALLS_IN_FLIGHT: usize = 64;
 const MAX_BYTES_IN_FLIGHT: u32 = 2 << 20;
-/// The time in which controllers see a stage's objects, and create their first Pods.
-const STAGE_PAUSE: Duration = Duration::from_secs(2);
-/// The garbage collector looks for new resources every 30 seconds. Its informer for a deleted definition keeps running, and retries
-/// with a backoff of up to 60 seconds.
-const DISCOVERY_PAUSE: Duration = Duration::from_secs(70);
 /// A card can take seconds for one sync.
-const MIN_TIMEOUT: Duration = Duration::from_secs(30);
+pub const MIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Writes the plans of one undo.
-#[derive(Default)]
-pub struct Writer {
-    /// The objects that have been created or taken back. One may be written again.
-    pub written: Vec<Name>,
-    has_awaited_discovery: bool,
+/// Writes `steps`, and adds them to `written`. Returns false if a comparison has failed, so that the plan is outdated.
+pub fn write(
+    session: &mut Session,
+    cluster: &Cluster<'_>,
+    steps: &[Step<'_>],
+    written: &mut BTreeSet<Name>,
+) -> Result<bool, Exit> {
+    with_elapsed("Writing", || pipeline(session, cluster, steps, written))
 }
 
-impl Writer {
-    /// Takes the deletions in progress back, unless an object has changed since the plan.
-    pub fn rescue(&mut self, session: &mut Session, cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Result<(), Exit> {
-        write_stage(session, cluster, &plan.rescues, &mut self.written).map(drop)
-    }
+/// A name that no other undo uses.
+pub fn unique_name() -> String {
+    format!("bramble-undo-{:x}", system_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos())
+}
 
-    /// Creates the absent objects, until a comparison fails. The rest of `plan` is then outdated.
-    pub fn write(&mut self, session: &mut Session, cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Result<(), Exit> {
-        if !write_stage(session, cluster, &plan.allocations, &mut Vec::new())? {
-            return Ok(());
-        }
-        for steps in plan.steps.chunk_by(|a, b| a.stage == b.stage) {
-            let stage = steps[0].stage;
-            if stage >= MAIN_STAGE && plan.awaits_discovery && !self.has_awaited_discovery {
-                println_lossy!("Waiting {} seconds for Kubernetes to discover the definitions.", DISCOVERY_PAUSE.as_secs());
-                std::thread::sleep(DISCOVERY_PAUSE);
-                self.has_awaited_discovery = true;
-            } else if stage > MAIN_STAGE {
-                std::thread::sleep(STAGE_PAUSE);
-            }
-            if !with_elapsed("Writing", || write_stage(session, cluster, steps, &mut self.written))? {
-                return Ok(());
-            }
-        }
-        Ok(())
+pub fn guarded_put(compare: Vec<Compare>, key: &str, value: Vec<u8>) -> TxnRequest {
+    let put = PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
+    TxnRequest { compare, success: vec![RequestOp { request: Some(Request::RequestPut(put)) }], failure: Vec::new() }
+}
+
+/// The revision of an absent key is 0.
+pub fn has_revision(key: &str, revision: i64) -> Compare {
+    comparison(key, CompareTarget::Mod, CompareResult::Equal, TargetUnion::ModRevision(revision))
+}
+
+fn comparison(key: &str, target: CompareTarget, result: CompareResult, value: TargetUnion) -> Compare {
+    Compare {
+        key: key.to_owned().into(),
+        target: target.into(),
+        result: result.into(),
+        target_union: Some(value),
+        ..Compare::default()
     }
 }
 
-fn write_stage(session: &mut Session, cluster: &Cluster<'_>, steps: &[Step<'_>], written: &mut Vec<Name>) -> Result<bool, Exit> {
+fn pipeline(
+    session: &mut Session,
+    cluster: &Cluster<'_>,
+    steps: &[Step<'_>],
+    written: &mut BTreeSet<Name>,
+) -> Result<bool, Exit> {
     let timeout = session.timeout.max(MIN_TIMEOUT);
     let connection = session.client.connected().ok_or_else(|| Exit::error("the connection to the store is lost"))?;
     let mut unsent = steps.iter();
     let mut in_flight: VecDeque<(CallId, &Step<'_>)> = VecDeque::new();
     let mut bytes = 0;
-    let mut is_valid = true;
+    let mut result = Ok(true);
     loop {
-        while is_valid
+        while result == Ok(true)
             && in_flight.len() < MAX_CALLS_IN_FLIGHT
             && bytes < MAX_BYTES_IN_FLIGHT
             && let Some(step) = unsent.next()
@@ -82,19 +81,26 @@ fn write_stage(session: &mut Session, cluster: &Cluster<'_>, steps: &[Step<'_>],
             let request = transaction(cluster, step);
             cluster.past.values.check()?;
             let call = connection.start_call(TxnRequest::PATH, Some(timeout), None);
-            connection.send(call, &request, true)?;
+            if let Err(failure) = connection.send(call, &request, true) {
+                result = Err(unwritten(step, &failure));
+                break;
+            }
             in_flight.push_back((call, step));
             bytes += step.candidate.put.value.bytes;
         }
-        let Some((call, step)) = in_flight.pop_front() else { return Ok(is_valid) };
+        let Some((call, step)) = in_flight.pop_front() else { return result };
         bytes -= step.candidate.put.value.bytes;
         let outcome = block_on(timeout_after(Some(timeout), has_succeeded(connection, call)));
         match outcome.unwrap_or(Err(Failure::TimedOut { because: None })) {
-            Ok(true) => written.push(step.name.clone()),
-            Ok(false) => is_valid = false,
-            Err(failure) => return Err(Exit::error(format!("cannot write {}: {failure}", step.name))),
+            Ok(true) => _ = written.insert(step.name.clone()),
+            Ok(false) => result = result.and(Ok(false)),
+            Err(failure) => return Err(unwritten(step, &failure)),
         }
     }
+}
+
+fn unwritten(step: &Step<'_>, failure: &Failure) -> Exit {
+    Exit::error(format!("cannot write {}: {failure}", step.name))
 }
 
 async fn has_succeeded(connection: &mut Connection, call: CallId) -> Result<bool, Failure> {
@@ -105,21 +111,11 @@ async fn has_succeeded(connection: &mut Connection, call: CallId) -> Result<bool
     Ok(has_succeeded)
 }
 
-fn transaction(cluster: &Cluster<'_>, Step { name, candidate, .. }: &Step<'_>) -> TxnRequest {
+fn transaction(cluster: &Cluster<'_>, Step { name, candidate }: &Step<'_>) -> TxnRequest {
     let versions = &cluster.past.versions;
-    let key = |name: &Name| name.key(&cluster.past.view.prefix).into();
-    let guard = |name: &Name, target: CompareTarget, result: CompareResult, value| Compare {
-        key: key(name),
-        target: target.into(),
-        result: result.into(),
-        target_union: Some(value),
-        ..Compare::default()
-    };
-    // The revision of an absent key is 0.
-    let is_unchanged = |name: &Name| {
-        let revision = versions.current(name).map_or(0, |put| put.revision);
-        guard(name, CompareTarget::Mod, CompareResult::Equal, TargetUnion::ModRevision(revision))
-    };
+    let key = |name: &Name| name.key(&cluster.past.view.prefix);
+    let guard = |name: &Name, target, result, value| comparison(&key(name), target, result, value);
+    let is_unchanged = |name: &Name| has_revision(&key(name), versions.current(name).map_or(0, |put| put.revision));
     let mut compare = vec![is_unchanged(name)];
     compare.extend(candidate.addresses.iter().filter_map(|address| address.record()).map(|record| is_unchanged(&record)));
     // An existing object keeps its place. Its revision stands for the value, and so the UID, that the plan has checked.
@@ -139,6 +135,5 @@ fn transaction(cluster: &Cluster<'_>, Step { name, candidate, .. }: &Step<'_>) -
         });
     }
     let value = candidate.edited.clone().unwrap_or_else(|| cluster.bytes(candidate.put));
-    let put = PutRequest { key: key(name), value: value.into(), ..PutRequest::default() };
-    TxnRequest { compare, success: vec![RequestOp { request: Some(Request::RequestPut(put)) }], failure: Vec::new() }
+    guarded_put(compare, &key(name), value)
 }

@@ -192,7 +192,7 @@ fn version(name: &str, is_stored: bool) -> Value {
 
 fn check_three_losses(has_log: bool, provider: &str) {
     let mut cluster = Cluster::start(has_log, provider);
-    cluster.plane.start_controllers();
+    let _manager = cluster.plane.supervise_controller_manager(&[]);
     let stop = AtomicBool::new(false);
     let api = cluster.plane.api();
     let kubectl = cluster.plane.kubectl().clone();
@@ -231,7 +231,7 @@ fn chart_returns_from_the_log_after_two_compactions() {
 #[ignore = "takes six minutes, and needs the Kubernetes binaries: make soak SUITE=kube"]
 fn dependents_survive_the_garbage_collectors_longest_backoff() {
     let mut cluster = Cluster::start(false, "aescbc");
-    cluster.plane.start_controllers();
+    let _manager = cluster.plane.supervise_controller_manager(&[]);
     let api = cluster.plane.api();
     let groups = Vec::from_iter((0..40).map(|number| format!("group{number}")));
     for group in &groups {

@@ -197,7 +197,7 @@ fn replaced_claim(cluster: &Cluster) -> Vec<Value> {
 #[ignore = "takes eight minutes, and needs the Kubernetes binaries: make soak SUITE=kube"]
 fn deletions_in_progress_are_taken_back() {
     let mut cluster = Cluster::start(false, "aescbc");
-    cluster.plane.start_controllers();
+    let _manager = cluster.plane.supervise_controller_manager(&[]);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&stop);

@@ -36,9 +36,9 @@ fn namespace_returns_as_it_was_with_owners_first() {
 
     assert_says(&store.undo("-n shop --dry-run", ""), &["Write 9 objects", "Dry run"]);
     store.run("undo -n shop").failure(1, "add --yes");
-    let order = "namespaces/shop clusterroles/shop jobs/shop/done example.com/carts/shop/a statefulsets/shop/db \
-                 persistentvolumeclaims/shop/db example.com/carts/shop/b secrets/shop/db";
-    let text = store.undo("-n shop", &format!("{CARTS} {order}"));
+    let order = "clusterroles/shop jobs/shop/done example.com/carts/shop/a statefulsets/shop/db persistentvolumeclaims/shop/db \
+                 secrets/shop/db example.com/carts/shop/b";
+    let text = store.undo("-n shop", &format!("namespaces/shop {CARTS} {order}"));
     assert_eq!(store.get("namespaces/shop"), completed("namespaces/shop", json!({})));
     assert_eq!(store.get("jobs/shop/done"), completed("jobs/shop/done", finished));
     let export = text.lines().find_map(|line| line.strip_prefix("  To export it: sudo bramble ")).unwrap();
@@ -173,8 +173,8 @@ fn interrupted_undo_is_finished_by_the_next() {
     store.put(CARTS, definition(&["v1"], &["v1"]));
     store.delete_shop();
     store.delete(CARTS);
-    store.run("undo -n shop --yes --max-request-bytes 5000").failure(1, "At least 1 object returned. Run the same command again");
-    store.undo("-n shop", "namespaces/shop secrets/shop/large configmaps/shop/a");
+    store.run("undo -n shop --yes --max-request-bytes 5000").failure(1, "At least 2 objects returned. To continue, run:");
+    store.undo("-n shop", "secrets/shop/large configmaps/shop/a");
     assert!(store.listed().is_empty());
 }
 

@@ -1,5 +1,6 @@
 //! `undo` on hand-made objects. `compat/kubernetes/undo` has a real control plane and Helm.
 
+mod controllers;
 mod mistakes;
 mod moments;
 mod safety;

@@ -180,3 +180,33 @@ fn undo_does_not_fill_the_quota() {
     store.delete("configmaps/shop/a");
     assert_says(&store.undo("-n shop", ""), &["exceed the store's quota. Nothing was changed"]);
 }
+
+/// The namespace `shop` has a provisioner, and a volume of another namespace is released.
+fn with_released_volume() -> Store {
+    let store = Store::start();
+    store.put("deployments/shop/provisioner", json!({}));
+    store.put(
+        "persistentvolumes/photos",
+        json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}, "status": {"phase": "Released"}}),
+    );
+    store
+}
+
+#[test]
+fn released_volume_withholds_workloads_and_webhooks_until_it_is_given_up() {
+    let store = with_released_volume();
+    store.put("apiregistration.k8s.io/apiservices/v1.example.com", json!({}));
+    store.delete_shop();
+    store.delete("apiregistration.k8s.io/apiservices/v1.example.com");
+    let text = store.undo("-n shop", "namespaces/shop");
+    assert_says(&text, &["kubectl patch pv photos", "left out apiservices/v1.example.com, deployments/shop/provisioner"]);
+    assert_says(&store.ask("a\ny\ny\n").finish().success(), &["Give up these files?", "Brought back 2 objects"]);
+}
+
+#[test]
+fn released_volume_is_retained_before_a_workload_is_rescued() {
+    let store = with_released_volume();
+    store.terminate("namespaces/shop");
+    assert_says(&store.undo("-n shop", "persistentvolumes/photos namespaces/shop"), &["get the policy Retain"]);
+    assert_eq!(store.get("persistentvolumes/photos")["spec"]["persistentVolumeReclaimPolicy"], "Retain");
+}

@@ -1,13 +1,15 @@
 //! Queries and controls `k3s.service`, which a k3s server has and an agent has not.
 
 use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::unit::{Unit, systemctl};
 use crate::board::RETRY_DELAY;
-use crate::terminal::Result;
+use crate::terminal::{Result, failure};
 
 /// The directories in which k3s's installer and distributions' packages put the unit.
 pub const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
@@ -54,4 +56,24 @@ pub fn wait_until(timeout: Duration, condition: &dyn Fn() -> bool) -> bool {
         }
     }
     false
+}
+
+/// A child process that starts k3s when this one ends and so closes its pipe. Unlike a signal handler, that covers SIGKILL.
+pub struct DeferredStart(Child);
+
+impl DeferredStart {
+    pub fn new() -> Result<DeferredStart> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", "trap '' HUP INT TERM; read -r line; systemctl start --no-block k3s"]);
+        let child = shell.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        child.map(DeferredStart).map_err(|error| failure(format!("cannot run /bin/sh: {error}")))
+    }
+
+    /// Begins the start in this process, which can report its failure.
+    pub fn now(mut self) -> Result<()> {
+        let result = start();
+        // A child that survives only repeats the start.
+        _ = self.0.kill().and_then(|()| self.0.wait());
+        result
+    }
 }

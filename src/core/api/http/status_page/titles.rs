@@ -48,7 +48,10 @@ const TITLES: &[(&str, &str)] = &[
     ("backup-failing", "Backups fail"),
     ("backup-old backup-log-behind", "Backups are late"),
     ("backup-attention", "Backups need attention"),
-    ("switch-unfinished restore-unfinished move-unfinished backup-unfinished cluster-unfinished", "A command was interrupted"),
+    (
+        "switch-unfinished restore-unfinished move-unfinished backup-unfinished cluster-unfinished undo-unfinished",
+        "A command was interrupted",
+    ),
     ("mount-missing", "A disk is not mounted"),
 ];
 

@@ -1,0 +1,161 @@
+//! Carries an undo out: takes the deletions in progress back, writes while the controller manager is stopped, and observes the result.
+//!
+//! Every write follows a new plan on the latest state, so the next run can continue from any point.
+
+use std::collections::BTreeSet;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use bramble_core::plural::counted;
+
+use super::super::names::Name;
+use super::controllers::{ControlPlane, Restart};
+use super::election::Leadership;
+use super::mistakes::Mistake;
+use super::outcome::Outcome;
+use super::plan::{Phase, UndoPlan};
+use super::probe::Probe;
+use super::write::write;
+use super::{Command, plan, report, server};
+use crate::board::k3s::pause;
+use crate::terminal::progress::StatusLine;
+use crate::terminal::{Result, failure};
+
+/// How long Kubernetes may take to show the result.
+const MAX_OBSERVATION: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How many plans in a row may have something to write.
+const MAX_ROUNDS: usize = 20;
+/// How often objects are written again after running controllers have deleted them.
+const MAX_REWRITES: usize = 3;
+
+/// An undo to which the operator has agreed.
+pub struct Execution<'e, 'a> {
+    command: &'e mut Command<'a>,
+    mistake: &'e mut Mistake,
+    outcome: Outcome,
+    status: StatusLine,
+    probe: Probe,
+    /// The last revision at which the deletion of a further object began.
+    last_loss: i64,
+    rewrites: usize,
+}
+
+impl<'e, 'a> Execution<'e, 'a> {
+    pub fn new(command: &'e mut Command<'a>, mistake: &'e mut Mistake, agreed: BTreeSet<Name>) -> Self {
+        let outcome = Outcome { agreed, ..Outcome::default() };
+        Execution { command, mistake, outcome, status: StatusLine::default(), probe: Probe::default(), last_loss: 0, rewrites: 0 }
+    }
+
+    /// Writes, with a `restart` if the mistake needs one, and then reports what the store really holds.
+    pub fn run(mut self, plane: &ControlPlane, restart: Option<Restart>) -> Result<()> {
+        let result = self.write_while_stopped(restart).and_then(|()| match plane.restart() {
+            Restart::AlreadyStopped => self.write(Phase::All).map(drop),
+            _ => self.observe(restart.is_some() && plane.has_plain_leases),
+        });
+        self.status.clear();
+        let cluster = &self.command.cluster;
+        result.map_err(|error| {
+            error
+                .outcome(format!("At least {} returned", report::objects(self.outcome.written.len())))
+                .remedy(format!("To continue, run: {}", report::repeat_command(self.mistake, cluster.past.view)))
+        })?;
+        self.outcome.report(cluster, self.mistake, &plan(cluster, self.mistake)?, plane.restart())
+    }
+
+    fn write_while_stopped(&mut self, restart: Option<Restart>) -> Result<()> {
+        match restart {
+            Some(Restart::Election(_)) => {
+                self.write(Phase::Rescue)?;
+                let client = server(&mut self.command.source).session.client.sibling(0);
+                let leadership = Leadership::take(client, &self.command.cluster.past.view.prefix)?;
+                while !leadership.is_exclusive()? {
+                    self.status.show("Waiting for the controller manager to exit");
+                    sleep(POLL_INTERVAL);
+                    // A pass that has begun goes on deleting.
+                    self.write(Phase::Rescue)?;
+                }
+                self.write_undisturbed()
+            }
+            Some(Restart::K3s) => {
+                self.write(Phase::Rescue)?;
+                pause::while_stopped(|| self.write_undisturbed())
+            }
+            Some(Restart::Unavailable | Restart::AlreadyStopped) | None => Ok(()),
+        }
+    }
+
+    /// Writes while no controller manager runs.
+    fn write_undisturbed(&mut self) -> Result<()> {
+        self.write(Phase::Create)?;
+        self.mistake.controllers_stopped_by = self.command.cluster.past.versions.end();
+        Ok(())
+    }
+
+    /// Waits until Kubernetes has done its part, and writes the objects that had to wait for that.
+    fn observe(&mut self, needs_probe: bool) -> Result<()> {
+        let mut awaited = self.write(Phase::All)?;
+        let deadline = Instant::now() + MAX_OBSERVATION;
+        loop {
+            self.outcome.awaits_collector = needs_probe && !self.probe.has_passed();
+            if awaited.is_none() && !self.outcome.awaits_collector || Instant::now() >= deadline {
+                return Ok(());
+            }
+            self.status.show(awaited.as_deref().unwrap_or("Waiting for the garbage collector to accept the objects"));
+            sleep(POLL_INTERVAL);
+            // A new Pod can make the collector examine its owner, so the probe follows the Pods.
+            if awaited.is_none() {
+                self.probe.advance(&mut self.command.source, &self.command.cluster.past.view.prefix)?;
+            }
+            awaited = self.write(Phase::All)?;
+        }
+    }
+
+    /// Plans and writes until nothing of `phase` is left. Returns a line of progress if Kubernetes has yet to do something.
+    fn write(&mut self, phase: Phase) -> Result<Option<String>> {
+        for _ in 0..MAX_ROUNDS {
+            self.command.catch_up()?;
+            let Command { cluster, source, shown, .. } = &mut *self.command;
+            let plan = plan(cluster, self.mistake)?;
+            for warning in report::warnings(cluster, &plan) {
+                if !shown.contains(&warning) {
+                    self.status.clear();
+                    println_escaped!("{warning}");
+                    shown.push(warning);
+                }
+            }
+            let (preparations, steps) = plan.next_writes(phase);
+            if std::mem::replace(&mut self.last_loss, plan.last_loss) != plan.last_loss || !steps.is_empty() {
+                self.probe = Probe::default();
+            }
+            if phase == Phase::All && steps.iter().any(|step| self.outcome.written.contains(step.name)) {
+                self.rewrites += 1;
+            }
+            if self.rewrites > MAX_REWRITES {
+                return Ok(None);
+            }
+            if preparations.is_empty() && steps.is_empty() {
+                return Ok(progress(&plan));
+            }
+            self.status.clear();
+            self.outcome.emptied.extend(plan.emptied().into_iter().cloned());
+            let session = &mut server(source).session;
+            if write(session, cluster, preparations, &mut self.outcome.prepared)? {
+                write(session, cluster, steps, &mut self.outcome.written)?;
+            }
+        }
+        match phase {
+            // The rest is taken back once the controllers have stopped.
+            Phase::Rescue => Ok(None),
+            Phase::Create | Phase::All => Err(failure("other clients keep changing or deleting the objects of this undo")),
+        }
+    }
+}
+
+fn progress(plan: &UndoPlan<'_>) -> Option<String> {
+    match (plan.awaited().len(), plan.without_pods.len()) {
+        (0, 0) => None,
+        (0, count) => Some(format!("Waiting for the Pods of {}", counted(count, "workload"))),
+        (count, _) => Some(format!("Waiting for Kubernetes to finish deleting {}", report::objects(count))),
+    }
+}

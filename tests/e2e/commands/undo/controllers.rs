@@ -1,0 +1,115 @@
+//! The election and the observation, with the test in the role of the controller manager.
+
+use super::*;
+use crate::support::wait::until;
+
+const LEASE: &str = "leases/kube-system/kube-controller-manager";
+const WEB: &str = "deployments/shop/web";
+const WEBHOOK: &str = "validatingwebhookconfigurations/web";
+
+impl Store {
+    /// A store with an API server, a leading controller manager, and a Deployment that serves a webhook.
+    fn with_election() -> Store {
+        let store = Store::start();
+        let labels = json!({"app": "web"});
+        store.put("masterleases/10.0.0.1", json!({}));
+        store.pause();
+        store.put(LEASE, json!({"spec": {"holderIdentity": "pi1", "leaseDurationSeconds": 1, "renewTime": store.now()}}));
+        store.put(WEB, json!({"spec": {"replicas": 1, "template": {"metadata": {"labels": labels}}}}));
+        store.put("services/specs/shop/web", json!({"spec": {"selector": labels}}));
+        store.put(WEBHOOK, json!({"webhooks": [{"clientConfig": {"service": {"namespace": "shop", "name": "web"}}}]}));
+        store.put("configmaps/shop/a", json!({}));
+        store
+    }
+
+    /// Starts an undo, and returns once it has printed `progress`.
+    fn undo_until(&self, progress: &str) -> Running {
+        let undo = Etcdctl::new(Version::Own, &self.server).spawn(&["undo", "-nshop", "--yes"], "");
+        until(progress, || undo.output_so_far().stderr.contains(progress).then_some(()));
+        undo
+    }
+
+    fn create_pod(&self) {
+        self.put("replicasets/shop/web-1", owned_by(WEB));
+        self.put("pods/shop/web-1-a", owned_by("replicasets/shop/web-1"));
+    }
+
+    /// Collects the probes until `undo` has ended.
+    fn collect_garbage(&self, undo: Running) -> Output {
+        let client = self.server.client();
+        let probes = "/registry/leases/kube-system/bramble-undo-";
+        until("the undo to end", || {
+            client.call(&delete_range(probes, prefix_end(probes)));
+            undo.output_so_far().text().contains("Brought back").then_some(())
+        });
+        undo.finish()
+    }
+}
+
+#[test]
+fn objects_return_under_the_lease_and_a_webhook_follows_its_pod() {
+    let store = Store::with_election();
+    store.delete_shop();
+    store.delete(WEBHOOK);
+    assert_says(&store.undo("-n shop --dry-run", ""), &["Restart the controller manager", "Pods keep running"]);
+    let before = store.pause();
+    let undo = store.undo_until("Waiting for the Pods of 1 workload");
+    assert_eq!(store.paths_since(before), ["namespaces/shop", "configmaps/shop/a", "services/specs/shop/web", WEB, LEASE]);
+    let lease = store.get(LEASE)["spec"].take();
+    assert_eq!(json!([lease["holderIdentity"], lease["leaseDurationSeconds"]]), json!(["", 1]));
+    store.create_pod();
+    assert_says(&store.collect_garbage(undo).success(), &["Brought back 5 objects", "created the Pods of 1 workload"]);
+}
+
+#[test]
+fn lone_workload_needs_no_restart_and_its_webhook_does_not_return_without_it() {
+    let store = Store::with_election();
+    store.delete(&format!("{WEB} {WEBHOOK}"));
+    assert_says(&store.undo(WEBHOOK, ""), &["no Pod would answer for services/shop/web"]);
+    let undo = store.undo_until("Waiting for the Pods");
+    store.create_pod();
+    undo.finish().success();
+    assert_eq!(store.get(LEASE)["spec"]["holderIdentity"], "pi1");
+}
+
+#[test]
+fn second_deletion_is_reported() {
+    let store = Store::with_election();
+    store.delete(LEASE);
+    store.delete_shop();
+    let undo = store.undo_until("Waiting for the Pods");
+    store.delete("configmaps/shop/a");
+    store.create_pod();
+    let output = store.collect_garbage(undo);
+    assert_says(&output.text(), &["safer to stop kube-controller-manager"]);
+    output.failure(1, "has again deleted configmaps/shop/a");
+    let command = output.stderr.split_once("and then run: sudo bramble undo ").unwrap().1;
+    store.undo(command, "configmaps/shop/a");
+}
+
+#[test]
+fn rescue_does_not_wait_and_a_second_undo_takes_the_lease_over() {
+    let store = Store::with_election();
+    store.put(LEASE, json!({"spec": {"holderIdentity": "pi1", "leaseDurationSeconds": 200, "renewTime": store.now()}}));
+    store.terminate("namespaces/shop");
+    let first = store.undo_until("to exit");
+    assert_eq!(store.get("namespaces/shop"), completed("namespaces/shop", json!({})));
+    store.terminate("configmaps/shop/a");
+    until("the late rescue", || store.get("configmaps/shop/a")["metadata"]["deletionTimestamp"].is_null().then_some(()));
+    let second = store.undo_until("to exit");
+    first.finish().failure(1, "another undo has taken");
+    assert_says(&second.kill().text(), &["about 202 s"]);
+    assert_eq!(store.get(LEASE)["spec"]["leaseDurationSeconds"], 20);
+}
+
+#[test]
+fn workload_without_pods_is_no_success_while_kubernetes_is_stopped() {
+    let store = Store::with_election();
+    store.delete("masterleases/10.0.0.1");
+    store.delete_shop();
+    for _ in 0..2 {
+        store.run("undo -n shop --yes").failure(1, "Pods are missing for deployments/shop/web. Start Kubernetes");
+    }
+    store.create_pod();
+    assert_says(&store.run("undo -n shop --yes").success(), &["Nothing is left"]);
+}
