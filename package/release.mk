@@ -86,7 +86,7 @@ release-check-lab release-check-new-card: release-check-%: release-prerequisites
 # `etcd` begins with `from-etcd`, and CI runs `servers-etcd37`, which needs no Kubernetes. CI runs `manual` with an older Kubernetes.
 release-check-switch: export EXCEPT = from-etcd servers-etcd37
 # This stage is the part of `switch` that runs pages of the manual, and `bramble undo`.
-release-check-manual: SCENARIOS = manual quick-start checklist
+release-check-manual: SCENARIOS = manual undo undo-kills quick-start checklist
 release-check-switch release-check-manual: release-prerequisites soak-switch
 release-check-kube: release-prerequisites soak-kube
 

@@ -15,7 +15,7 @@ kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
 # Long scenarios come first, so that concurrent labs end at about the same time.
 all=(kill-sqlite manual rollback-sqlite rollback-etcd kill-etcd kill-rollback-sqlite kill-rollback-etcd
     servers-etcd35 servers-etcd36 servers-power-cuts servers-failures sqlite etcd quick-start
-    servers-dead-board servers-by-hand checklist from-etcd servers-etcd37 refusals fresh bloated)
+    undo undo-kills servers-dead-board servers-by-hand checklist from-etcd servers-etcd37 refusals fresh bloated)
 losses=(encrypted-loss only-card one-card-of-three all-cards)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
@@ -37,6 +37,8 @@ losses=(encrypted-loss only-card one-card-of-three all-cards)
 . "$here/tasks/cards.sh"
 # shellcheck source=tests/lab/tasks/manual.sh
 . "$here/tasks/manual.sh"
+# shellcheck source=tests/lab/tasks/undo.sh
+. "$here/tasks/undo.sh"
 
 # One certificate serves the embedded etcd, its clients and kube-apiserver.
 create_pki() (
@@ -60,7 +62,7 @@ kubernetes=(kube-apiserver kubectl)
 for scenario in "${scenarios[@]}"; do
     [[ " ${all[*]} ${losses[*]} " == *" $scenario "* ]] || fail "unknown scenario: $scenario"
     case $scenario in
-    manual) kubernetes+=(kube-controller-manager kube-scheduler) ;;
+    manual | undo*) kubernetes+=(kube-controller-manager kube-scheduler) ;;
     from-etcd | servers-etcd37 | encrypted-loss) ;;
     *-card*)
         [ -f "${RELEASED_DEB:-}" ] || fail "$scenario needs the last release's package: set RELEASED_DEB"

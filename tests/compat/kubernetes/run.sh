@@ -8,7 +8,7 @@ root=$(realpath "$(dirname "$0")/../../..")
 . "$root/tests/jobs.sh"
 log_prefix=${LOG_DIR:-$root/target/logs}/kube/
 # The tests with these words in their names start first, because they take longest.
-longest=(chart_returns_from_the_log chart_returns deletions_in_progress control_plane_runs longest_backoff runaway::)
+longest=(chart_returns_from_the_log chart_returns deletions_in_progress rounds:: control_plane_runs longest_backoff runaway::)
 
 # run_test BINARY NAME
 run_test() {

@@ -1,6 +1,7 @@
 //! Loses a Helm chart in three ways, and undoes each. `HELM` names Helm, unless it is in the `PATH`.
 
 mod provisioner;
+mod rounds;
 mod terminating;
 
 use std::collections::BTreeMap;

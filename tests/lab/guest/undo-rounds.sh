@@ -1,0 +1,197 @@
+#!/bin/bash
+# Makes mistakes under real controllers, undoes them, restarts the controller manager, and compares the objects with those from before.
+# Usage: undo-rounds.sh random|kills RESTART_COMMAND. SEED selects the random mistakes and delays, and N is their number.
+# It needs kubectl and bramble in the PATH, and stands in for the kubelet and a provisioner. A volume's UID stands for its files.
+set -euo pipefail
+
+MISTAKES=('namespace shop' 'namespace shop storage' 'database db' 'crd databases.example.com' 'deployment web --cascade=foreground'
+    'pvc --all' 'deployments,daemonsets,secrets --all')
+CLAIM='accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}'
+restart_command=$2
+output=$(mktemp)
+
+fail() {
+    kubectl get namespaces,pv,pvc,deployments,statefulsets,daemonsets,pods -A || true
+    echo "FAILED: $*"
+    exit 1
+}
+
+await() {
+    local deadline=$((SECONDS + 180))
+    until "$@" &>/dev/null; do
+        ((SECONDS < deadline)) || fail "timed out waiting for: $*"
+        sleep "${pause:-1}"
+    done
+}
+
+# create OBJECT...
+create() {
+    printf -- '---\n%s\n' "$@" | kubectl create --validate=false -f - >/dev/null
+}
+
+# workload KIND NAME METADATA POD_SPEC [SPEC]
+workload() {
+    echo "{apiVersion: apps/v1, kind: $1, metadata: {name: $2, $3}, spec: {selector: {matchLabels: {app: $2}},
+        template: {metadata: {labels: {app: $2}}, spec: {nodeName: pi, tolerations: [{operator: Exists}],
+        containers: [{name: main, image: main}], $4}}, ${5:-}}}"
+}
+
+# volume NAME POLICY
+volume() {
+    echo "{apiVersion: v1, kind: PersistentVolume, metadata: {name: $1, annotations: {pv.kubernetes.io/provisioned-by: example.com/nfs}},
+        spec: {storageClassName: $1, persistentVolumeReclaimPolicy: $2, accessModes: [ReadWriteOnce], capacity: {storage: 1Gi},
+        nfs: {server: nas, path: /$1}}}"
+}
+
+install_application() {
+    local owned
+    create '{apiVersion: v1, kind: Namespace, metadata: {name: '{shop,storage}'}}' '{apiVersion: v1, kind: Node, metadata: {name: pi}}' \
+        '{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: databases.example.com},
+          spec: {group: example.com, scope: Namespaced, names: {kind: Database, plural: databases},
+          versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}'
+    await create '{apiVersion: example.com/v1, kind: Database, metadata: {name: db, namespace: shop}}'
+    owned="namespace: shop, ownerReferences: [{apiVersion: example.com/v1, kind: Database, name: db, controller: true,
+        uid: $(kubectl -n shop get database db -o 'jsonpath={.metadata.uid}')}]"
+    create "$(volume files Delete)" "$(volume tables Retain)" '{apiVersion: v1, kind: Secret, metadata: {name: login, namespace: shop}}' \
+        "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: files, namespace: shop}, spec: {storageClassName: files, $CLAIM}}" \
+        "$(workload Deployment web 'namespace: shop' 'volumes: [{name: files, persistentVolumeClaim: {claimName: files}}]' 'replicas: 2')" \
+        "$(workload DaemonSet agent 'namespace: shop' '')" \
+        "$(workload Deployment provisioner 'namespace: storage' 'terminationGracePeriodSeconds: 45')" \
+        "$(workload StatefulSet db "$owned" '' "persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete},
+            volumeClaimTemplates: [{metadata: {name: tables}, spec: {storageClassName: tables, $CLAIM}}]")"
+}
+
+# Ends each Pod after its grace period. While the provisioner has a Pod, it replaces a released volume with an empty one.
+imitate_node() {
+    local namespace name deleted phase policy is_provisioning
+    while sleep 2; do
+        is_provisioning=false
+        while IFS=, read -r namespace name deleted phase policy; do
+            if [[ $namespace == storage && -z $deleted ]]; then
+                is_provisioning=true
+            elif [[ -n $namespace && -n $deleted && $deleted < $(date -u +%FT%TZ) ]]; then
+                kubectl -n "$namespace" delete pod "$name" --force --wait=false
+            elif [[ $is_provisioning,$phase,$policy == true,Released,Delete ]]; then
+                kubectl delete pv "$name" --wait=false && await create "$(volume "$name" Delete)"
+            fi || true
+        done < <(fields pods,pv .metadata.{namespace,name,deletionTimestamp} .status.phase .spec.persistentVolumeReclaimPolicy)
+    done
+}
+
+# fields RESOURCES PATH...: prints one line of comma-separated values for each object.
+fields() {
+    local paths
+    paths=$(printf '{%s},' "${@:2}")
+    kubectl get "$1" -A -o "jsonpath={range .items[*]}${paths%,}{'\n'}{end}"
+}
+
+objects() {
+    fields namespaces,crd,databases,deployments,daemonsets,statefulsets,secrets,pvc,pv .kind .metadata.{name,uid,deletionTimestamp} \
+        '.metadata.ownerReferences[*].uid' .spec.{finalizers,volumeName}
+}
+
+has_pods() {
+    [ "$(fields pods .metadata.{labels.app,deletionTimestamp} | grep ',$' | sort | tr -d '\n')" = agent,db,provisioner,web,web, ]
+}
+
+is_bound() {
+    [ "$(fields pv,pvc .status.phase | grep -c Bound)" = 4 ]
+}
+
+is_absent() {
+    local found
+    found=$(kubectl get "$@" --ignore-not-found -o name) && [ -z "$found" ]
+}
+
+await_collector() {
+    await create '{apiVersion: v1, kind: ConfigMap, metadata: {name: orphan, ownerReferences: [{apiVersion: v1, kind: Secret, name: a, uid: a}]}}'
+    await is_absent configmap orphan
+}
+
+restart_controllers() {
+    sh -ec "$restart_command"
+    await_collector
+    await_collector
+    await is_bound
+}
+
+# make_mistake ARGUMENTS DELAY
+make_mistake() {
+    echo "=== at $SECONDS s: kubectl delete $1, and undo after $2 s"
+    kubectl patch pv files -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}' >/dev/null
+    before=$(objects)
+    undo=(bramble undo --yes --since "$(bramble get x -w fields | sed -n 's/^"Revision" : //p')")
+    # shellcheck disable=SC2086 # a list of words
+    kubectl -n shop delete --wait=false $1 &>/dev/null
+    sleep "$2"
+}
+
+# undo_and_compare ARGUMENTS: the undo may fail only because of a released volume, and must succeed once its advice is taken.
+undo_and_compare() {
+    local started=$SECONDS
+    local exempt='^$'
+    if ! "${undo[@]}" 2>&1 | tee "$output"; then
+        grep -q '^Error: .*/files' "$output" || fail "the undo should succeed"
+        if [ "$1" = 'namespace shop' ]; then
+            # The provisioner deletes these files without an undo too.
+            exempt=^PersistentVolume,files,
+        else
+            { grep -om1 "kubectl patch pv [^\`]*" "$output" || true; } | sh -e
+        fi
+        "${undo[@]}" || fail "the second undo should succeed"
+    fi
+    has_pods || fail "after exit code 0, every workload should have its Pods"
+    echo "undone in $((SECONDS - started)) s"
+    restart_controllers
+    diff <(grep -v "$exempt" <<<"$before") <(objects | grep -v "$exempt") || fail "every object should be back"
+    has_pods || fail "every workload should keep its Pods"
+}
+
+random() {
+    local mistake round
+    echo "replay with SEED=${SEED:=1}"
+    RANDOM=$SEED
+    for ((round = 0; round < ${N:-3}; round++)); do
+        mistake=${MISTAKES[RANDOM % ${#MISTAKES[@]}]}
+        make_mistake "$mistake" $((RANDOM % 61))
+        undo_and_compare "$mistake"
+    done
+}
+
+# has_reached STEP
+has_reached() {
+    case $1 in
+    rescue) bramble registry get namespace shop -o yaml | grep 'phase: Active' ;;
+    stop) grep 'to exit' "$output" || ! kubectl get --raw /livez ;;
+    write) bramble registry get secret shop/login ;;
+    observation) grep -E 'Waiting for the (Pods|garbage)' "$output" ;;
+    esac
+}
+
+is_lease_free() {
+    [[ $(fields leases .spec.holderIdentity) != *bramble-undo* ]]
+}
+
+kills() {
+    local step killed
+    for step in rescue stop write observation; do
+        make_mistake 'secret/login namespace/shop' 8
+        "${undo[@]}" &>"$output" &
+        pause=0.05 await has_reached $step
+        kill -KILL $!
+        killed=$SECONDS
+        await is_lease_free
+        await_collector
+        echo "killed at the $step, and the controllers work $((SECONDS - killed)) s later"
+        undo_and_compare "$step"
+    done
+}
+
+trap 'jobs -p | xargs -r kill; rm "$output"' EXIT
+imitate_node &>/dev/null &
+install_application
+# A new garbage collector discovers the definition at once.
+restart_controllers
+await has_pods
+"$1"
+echo "passed after $SECONDS s"
