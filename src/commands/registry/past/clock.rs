@@ -65,8 +65,13 @@ impl Clock {
 
     /// Whether some seconds are known to have passed after revision `first`, and before revision `last`.
     pub fn has_pause(&self, first: i64, last: i64) -> bool {
+        self.least_time_between(first, last) >= MIN_PAUSE
+    }
+
+    /// The time that is known to have passed after revision `first`, and before revision `last`.
+    pub fn least_time_between(&self, first: i64, last: i64) -> Duration {
         let mut times = self.0.range(first..last.max(first)).map(|(_, time)| *time);
-        let Some((start, end)) = times.next().zip(times.next_back()) else { return false };
-        end.duration_since(start).unwrap_or_else(|backwards| backwards.duration()) >= MIN_PAUSE
+        let Some((start, end)) = times.next().zip(times.next_back()) else { return Duration::ZERO };
+        end.duration_since(start).unwrap_or_else(|backwards| backwards.duration())
     }
 }

@@ -3,6 +3,7 @@
 use bramble_core::backup::{At, format_time};
 use bramble_core::host::system_time;
 
+use super::super::names::enumerate;
 use super::super::past::{Backups, DEFAULT_SPAN, Relation};
 use super::cluster::Cluster;
 use super::deletions::Deletion;
@@ -11,7 +12,7 @@ use super::{Command, deletions, first_revision, report};
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::print_warnings;
-use crate::terminal::{self, Exit, Result, failure, print_lines};
+use crate::terminal::{self, CommandError, Exit, Result, failure, print_lines};
 
 impl Command<'_> {
     /// Returns whether they were readable.
@@ -145,6 +146,27 @@ impl Command<'_> {
         Err(failure("it is unknown which of these were the mistake")
             .unchanged()
             .remedy(format!("Run the lines that you want, or for all: {all} --yes")))
+    }
+
+    /// Warns of the other deletions at the moment of `mistake`. Returns the error with which a script learns of them, unless it
+    /// has excluded them by a name or a moment.
+    pub fn mention_neighbours(&self, mistake: &Mistake, query: &Query<'_>) -> Option<CommandError> {
+        let deletions = deletions::find(&self.cluster);
+        let is_whole_namespace = query.object.is_none() && !query.namespace.is_empty();
+        let namespaces = if is_whole_namespace { [query.namespace].into() } else { mistake.namespaces() };
+        let mut error = None;
+        for namespace in namespaces {
+            let others = mistake.neighbours(&self.cluster, &deletions, namespace);
+            let Some(since) = others.iter().map(|other| other.intact_at().min(mistake.intact_at)).min() else { continue };
+            let names = enumerate(&Vec::from_iter(others.iter().map(|other| other.name)));
+            let command = report::since_command(namespace, since, self.cluster.past.view);
+            let problem = failure(format!("this undo does not cover {names}, deleted within about 20 s of it"))
+                .remedy(format!("To undo it all, run: {command}"));
+            println_escaped!("Warning: {problem}");
+            error = Some(problem);
+        }
+        let is_script = self.consent.yes && !self.consent.dry_run;
+        if is_script && is_whole_namespace && query.since.is_none() { error } else { None }
     }
 
     /// Names the other mistakes in `namespace`, because one command can look like several.

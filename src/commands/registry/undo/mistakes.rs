@@ -1,6 +1,7 @@
 //! Groups deletions into mistakes, and selects the one that the operator has named.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bramble_core::backup::At;
 
@@ -10,6 +11,9 @@ use super::super::names::{self, DEFINITIONS, NAMESPACES, Name};
 use super::super::past::Generation;
 use super::cluster::Cluster;
 use super::deletions::{Deletion, is_derived, lineage, root_of};
+
+/// Deletions within this time may have had one cause, such as a prune by a GitOps controller.
+const SAME_MOMENT: Duration = Duration::from_secs(20);
 
 /// The deletions caused by one command. It stays valid during a cascading deletion.
 pub struct Mistake {
@@ -76,6 +80,25 @@ impl Mistake {
     /// The namespaces of those objects, and those among them.
     pub fn namespaces(&self) -> BTreeSet<&str> {
         self.roots.iter().map(|(name, _)| namespace_of(name)).filter(|namespace| !namespace.is_empty()).collect()
+    }
+
+    /// The other deletions in `namespace` that began at about the same moment, and are neither routine nor undone.
+    pub fn neighbours<'d, 'c>(
+        &self,
+        cluster: &Cluster<'_>,
+        deletions: &'d [Deletion<'c>],
+        namespace: &str,
+    ) -> Vec<&'d Deletion<'c>> {
+        let own = BTreeSet::from_iter(self.members(deletions).into_iter().map(|member| member.name));
+        let last = self.root_indexes(deletions).map(|at| deletions[at].begun_by).max().unwrap_or(self.begun_by);
+        let is_near = |other: &Deletion<'_>| {
+            let spans = [(other.begun_by, self.begun_by), (last, other.begun_by)];
+            other.is_exact() && spans.iter().all(|(from, to)| cluster.past.clock.least_time_between(*from, *to) < SAME_MOMENT)
+        };
+        let deliberate =
+            (0..deletions.len()).filter(|at| !deletions[root_of(deletions, *at)].is_routine).map(|at| &deletions[at]);
+        let others = deliberate.filter(|other| other.name.belongs_to(namespace) && !own.contains(other.name));
+        others.filter(|other| other.is_open(cluster) && is_near(other)).collect()
     }
 
     /// The deletions of those objects, and the deletions that they have caused or would have caused.

@@ -84,7 +84,9 @@ impl Run for Undo {
             return Ok(chosen.map(drop)?);
         };
         mistake.undone_from = command.cluster.past.versions.end();
-        Ok(command.undo(&mut mistake, query.since)?)
+        let uncovered = command.mention_neighbours(&mistake, &query);
+        command.undo(&mut mistake, query.since)?;
+        uncovered.map_or(Ok(()), |error| Err(error.into()))
     }
 }
 

@@ -191,3 +191,18 @@ fn ignored_objects_get_the_reason_and_an_export() {
     store.run("undo pod shop/db-0").failure(1, "creates such an object again");
     store.run("undo node pi3").failure(1, "found no such deletion");
 }
+
+#[test]
+fn prune_that_looks_like_two_mistakes_fails_until_both_are_undone() {
+    let store = Store::start();
+    store.put("secrets/shop/old", json!({}));
+    store.put("secrets/shop/values", json!({}));
+    store.put(&format!("{RECORD}1"), record("deployed"));
+    store.delete("secrets/shop/old");
+    store.pause();
+    store.delete(&format!("secrets/shop/values {RECORD}1"));
+    let output = store.run("undo -n shop --yes");
+    output.failure(1, "does not cover secrets/shop/values, deleted within");
+    store.undo(output.stderr.split_once("run: sudo bramble undo ").unwrap().1, "secrets/shop/values");
+    store.run("undo -n shop --yes").success();
+}
