@@ -45,6 +45,19 @@ await "the Deployment's new Pod reads the file" reads_file deployment/web
 await "the single Pod reads the file" reads_file single
 ok "the Pods run again, and read their retained volume"
 
+# This Pod's hook delays its end, so the namespace is still terminating during the undo.
+kubectl -n shop run slow --image=localhost/web:1 --override-type=strategic \
+    --overrides='{"spec": {"containers": [{"name": "slow", "lifecycle": {"preStop": {"sleep": {"seconds": 25}}}}]}}'
+kubectl -n shop wait --for=condition=Ready --timeout=5m pod/slow
+kubectl delete namespace shop --wait=false
+kubectl -n shop wait --for='jsonpath={.metadata.deletionTimestamp}' --timeout=5m pod/slow
+output=$(bramble undo -n shop --yes)
+expect "undo takes the namespace back" "$output" 'Stop the deletion of namespaces/shop'
+expect "undo has seen the new Pod" "$output" 'created the Pods of 1 workload'
+await "the rescued Deployment's Pod reads the file" reads_file deployment/web
+await "the single Pod reads the file again" reads_file single
+kubectl -n shop delete pod slow --grace-period=1
+
 before=$(revision)
 kubectl -n shop patch deployment web -p '{"spec":{"template":{"spec":{"nodeSelector":{"disk":"typo"}}}}}'
 # A status update between the read and the write of `kubectl replace` would be a conflict.
