@@ -6,17 +6,15 @@ use bramble_core::backup::format_time;
 use bramble_core::escape::shell_argument;
 use serde_json::{Value, json};
 
-use super::super::decode::{drop_unknown_fields, encryption_provider};
 use super::super::export::{is_managed, remove, set, unbind_claim};
 use super::super::fields::{items, text};
 use super::super::lifecycle::{has_finished, is_reclaimed, is_terminating};
 use super::super::names::{self, CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::Version;
-use super::super::render::compact;
 use super::addresses::{self, Address};
 use super::cluster::{Cluster, uid};
 use super::deletions::{Deletion, records_beside, runs_once};
-use super::formats::{CustomTypes, Formats};
+use super::formats::{CustomTypes, Formats, encode};
 use super::rescue::rescued_value;
 
 /// The length of a UUID without its last group.
@@ -309,12 +307,4 @@ fn as_new_pod(mut pod: Value, deleted_at: i64) -> Value {
     remove(&mut pod, "/spec/ephemeralContainers");
     pod["status"] = json!({"phase": "Pending", "qosClass": pod["status"]["qosClass"]});
     pod
-}
-
-/// Encodes an object in place of the `stored` value. The API server reads JSON wherever it writes protobuf.
-pub fn encode(mut object: Value, stored: &[u8]) -> Result<Vec<u8>, Refusal> {
-    if encryption_provider(stored).is_some() || drop_unknown_fields(&mut object) > 0 {
-        return Err("the value needs a change, but is encrypted or has fields that this release does not know".to_owned());
-    }
-    Ok(compact(&object).into_bytes())
 }

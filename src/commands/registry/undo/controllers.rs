@@ -9,8 +9,8 @@ use super::super::decode::decode;
 use super::super::fields::time;
 use super::super::names::{self, Name, PREFIX};
 use super::super::source::{Keys, Source};
-use super::admission::encode;
 use super::election;
+use super::formats::encode;
 use crate::board::k3s::pause::LocalServer;
 use crate::terminal::Result;
 

@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::super::decode::decode;
 use super::super::fields::text;
 use super::super::names::Name;
-use super::admission::encode;
+use super::formats::encode;
 use super::write::{MIN_TIMEOUT, guarded_put, has_revision, unique_name};
 use crate::client::Client;
 use crate::terminal::{Exit, Result, failure};

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::super::decode::{decode, encryption_provider};
+use super::super::decode::{decode, drop_unknown_fields, encryption_provider};
 use super::super::fields::{items, text};
 use super::super::keyring::IDENTITY;
 use super::super::names::{DEFINITIONS, Name};
+use super::super::render::compact;
 use super::cluster::Cluster;
 
 /// The formats of the existing objects, which the API server evidently reads. Each resource is surveyed on first use.
@@ -67,6 +68,14 @@ impl Formats {
             None => Err(format!("the key {own} may have been retired. To check it, run this with sudo beside an API server")),
         }
     }
+}
+
+/// Encodes an object in place of the `stored` value. The API server reads JSON wherever it writes protobuf.
+pub fn encode(mut object: Value, stored: &[u8]) -> Result<Vec<u8>, String> {
+    if encryption_provider(stored).is_some() || drop_unknown_fields(&mut object) > 0 {
+        return Err("the value needs a change, but is encrypted or has fields that this release does not know".to_owned());
+    }
+    Ok(compact(&object).into_bytes())
 }
 
 fn provider(cluster: &Cluster<'_>, value: &[u8]) -> String {

@@ -11,9 +11,10 @@ use super::super::lifecycle::{has_changed, helm_record, is_reclaimed, is_termina
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name};
 use super::super::past::Version;
 use super::addresses::{RANGES, allocate};
-use super::admission::{Admission, Candidate, Refusal, encode, is_gone, volume_of};
+use super::admission::{Admission, Candidate, Refusal, is_gone, volume_of};
 use super::cluster::{Cluster, uid};
 use super::deletions::{Deletion, is_derived, last_of, root_of};
+use super::formats::encode;
 use super::hazards;
 use super::mistakes::Mistake;
 use super::order::{is_gate, places};

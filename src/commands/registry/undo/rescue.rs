@@ -6,12 +6,11 @@ use super::super::export::{TRANSIENT_FINALIZERS, remove, set};
 use super::super::fields::{items, text};
 use super::super::lifecycle::{has_changed, is_terminating};
 use super::super::names::NAMESPACES;
-use super::admission::{Refusal, encode};
 use super::cluster::Cluster;
 use super::deletions::Deletion;
-use super::formats::Formats;
+use super::formats::{Formats, encode};
 
-/// The value to write over the object of `deletion`, or `None` if it needs no change.
+/// The value to write over the object of `deletion`, or `None` if it needs no change. The error is the reason to leave it out.
 ///
 /// `stays` tells whether the owner in a reference exists after the undo. The garbage collector ignores an object that it has seen
 /// terminating, but after its restart it would delete one whose owners are gone.
@@ -20,7 +19,7 @@ pub fn rescued_value(
     formats: &mut Formats,
     deletion: &Deletion<'_>,
     stays: &dyn Fn(&Value) -> bool,
-) -> Result<Option<Vec<u8>>, Refusal> {
+) -> Result<Option<Vec<u8>>, String> {
     let name = deletion.name;
     let Some(put) = cluster.past.versions.current(name) else { return Ok(None) };
     let current = cluster.object(name, put);
