@@ -119,7 +119,7 @@ impl<'a, 'c> Admission<'a, 'c> {
             VOLUMES if is_reclaimed(&object) => return Err("the files would be deleted with the claim".to_owned()),
             "pods" => Some(as_new_pod(object, deletion.begun_by)),
             "cronjobs" if !deletion.is_exact() => self.with_missed_runs(object, deletion),
-            CLAIMS => self.bind(object, &mut candidate.needs)?,
+            CLAIMS => self.bind(object, put.until, &mut candidate.needs)?,
             "services" => {
                 candidate.addresses = self.reserve(name, &object)?;
                 None
@@ -226,8 +226,8 @@ impl<'a, 'c> Admission<'a, 'c> {
         Some(owner)
     }
 
-    /// Returns the claim without its volume, if that has lost its files. A retained volume still has the claim's UID, and binds again.
-    fn bind(&self, mut claim: Value, needs: &mut Vec<(&'c Name, Need)>) -> Result<Option<Value>, Refusal> {
+    /// Returns the claim to write instead, if it has lost its files. A retained volume still has the claim's UID, and binds again.
+    fn bind(&self, mut claim: Value, intact_at: i64, needs: &mut Vec<(&'c Name, Need)>) -> Result<Option<Value>, Refusal> {
         let Some(name) = volume_of(&claim) else { return Ok(None) };
         let Some(volume) = self.future(&name) else {
             unbind_claim(&mut claim);
@@ -244,7 +244,9 @@ impl<'a, 'c> Admission<'a, 'c> {
             return Err(format!("{name} is about to be deleted with its files. {}, and repeat this", advice_to_retain(&name)));
         }
         needs.push((self.known(&name)?, Need::Foundation));
-        Ok(None)
+        // A new volume may have the name of one that was reclaimed.
+        let own = self.cluster.past.versions.generations(&name).find(|generation| generation.gone_by > Some(intact_at));
+        Ok(own.is_some_and(|own| is_reclaimed(&self.cluster.object(&name, own.last()))).then_some(claim))
     }
 
     fn reserve(&mut self, name: &'c Name, service: &Value) -> Result<Vec<Address>, Refusal> {

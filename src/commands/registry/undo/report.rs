@@ -76,7 +76,10 @@ pub fn summary(cluster: &Cluster<'_>, mistake: &Mistake, plan: &UndoPlan<'_>, su
             "Of these, the cluster-wide ones are",
             &names(plan, &|step| step.name.namespace.is_empty() && step.name.resource != NAMESPACES)[..],
         ),
-        ("These claims get their volumes back", &names(plan, &|step| step.name.resource == CLAIMS && has_volume(step))),
+        (
+            "These claims get their volumes back",
+            &names(plan, &|step| step.name.resource == CLAIMS && has_volume(step) && step.candidate.edited.is_none()),
+        ),
         ("Wait for Kubernetes to finish deleting these", &plan.awaited()),
         ("These have yet to get their Pods", &plan.without_pods),
         ("These have changed since, and stay as they are now", survivors),

@@ -210,3 +210,15 @@ fn released_volume_is_retained_before_a_workload_is_rescued() {
     assert_says(&store.undo("-n shop", "persistentvolumes/photos namespaces/shop"), &["get the policy Retain"]);
     assert_eq!(store.get("persistentvolumes/photos")["spec"]["persistentVolumeReclaimPolicy"], "Retain");
 }
+
+#[test]
+fn new_volume_with_the_name_of_a_reclaimed_one_has_no_files() {
+    let store = Store::start();
+    let volume = json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}});
+    store.put("persistentvolumes/a", volume.clone());
+    store.put("persistentvolumeclaims/shop/a", json!({"spec": {"volumeName": "a"}}));
+    store.delete("persistentvolumeclaims/shop/a persistentvolumes/a");
+    store.put("persistentvolumes/a", volume);
+    let text = store.undo("-n shop", "persistentvolumeclaims/shop/a");
+    assert!(text.contains("shop/a are missing") && !text.contains("volumes back"), "{text}");
+}
