@@ -23,6 +23,8 @@ use crate::terminal::{Result, failure};
 
 /// How long Kubernetes may take to show the result.
 const MAX_OBSERVATION: Duration = Duration::from_secs(120);
+/// The same for controllers that needed a restart, but got none. They need no time to start, and may never recover.
+const MAX_STALE_OBSERVATION: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many plans in a row may have something to write.
 const MAX_ROUNDS: usize = 20;
@@ -49,9 +51,10 @@ impl<'e, 'a> Execution<'e, 'a> {
 
     /// Writes, with a `restart` if the mistake needs one, and then reports what the store really holds.
     pub fn run(mut self, plane: &ControlPlane, restart: Option<Restart>) -> Result<()> {
+        let limit = if restart == Some(Restart::Unavailable) { MAX_STALE_OBSERVATION } else { MAX_OBSERVATION };
         let result = self.write_while_stopped(restart).and_then(|()| match plane.restart() {
             Restart::AlreadyStopped => self.write(Phase::All).map(drop),
-            _ => self.observe(restart.is_some() && plane.has_plain_leases),
+            _ => self.observe(limit, restart.is_some() && plane.has_plain_leases),
         });
         self.status.clear();
         let cluster = &self.command.cluster;
@@ -93,9 +96,9 @@ impl<'e, 'a> Execution<'e, 'a> {
     }
 
     /// Waits until Kubernetes has done its part, and writes the objects that had to wait for that.
-    fn observe(&mut self, needs_probe: bool) -> Result<()> {
+    fn observe(&mut self, limit: Duration, needs_probe: bool) -> Result<()> {
         let mut awaited = self.write(Phase::All)?;
-        let deadline = Instant::now() + MAX_OBSERVATION;
+        let deadline = Instant::now() + limit;
         loop {
             self.outcome.awaits_collector = needs_probe && !self.probe.has_passed();
             if awaited.is_none() && !self.outcome.awaits_collector || Instant::now() >= deadline {
