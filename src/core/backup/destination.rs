@@ -72,9 +72,11 @@ impl Destination {
         }
     }
 
-    /// Returns what `select` makes of the name and size of each file. A missing directory is empty, as in a bucket.
+    /// Returns what `select` makes of the name and size of each file. A missing directory is empty, as in a bucket, and so is
+    /// another program's file in its place.
     pub(super) fn list_if_present<T>(&self, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Fault> {
         match self {
+            Destination::Directory(dir) if dir.is_file() => Ok(Vec::new()),
             Destination::Directory(dir) => {
                 directory::list(dir, select).or_else(|fault| directory::size(dir)?.map_or(Ok(Vec::new()), |_| Err(fault)))
             }

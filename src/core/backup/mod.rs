@@ -87,7 +87,7 @@ pub use keyspace::{Contents, Keyspace, Location};
 pub use ledger::Ledger;
 pub use lineage::Origin;
 pub use member_state::MemberState;
-pub use names::{BackupFile, format_time, next_sequence};
+pub use names::{BackupFile, format_time, is_foreign_metadata, next_sequence};
 pub use request::{Requests, request_backup};
 pub use restore::{RestoreOptions, Restored, new_cluster, restore, restore_opened, restore_scheduled};
 pub use roll_forward::salvage_with_backup;

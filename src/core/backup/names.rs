@@ -9,6 +9,25 @@ use crate::host::crc32c;
 
 const SUFFIX: &str = ".db.gz";
 const ENCRYPTED_SUFFIX: &str = ".db.gz.age";
+/// The starts of the names of [foreign metadata](is_foreign_metadata). Each can precede the name of a backup.
+const FOREIGN_PREFIXES: [&str; 4] = ["._", ".syncthing.", "~syncthing~", ".Trash"];
+const FOREIGN_NAMES: [&str; 15] = [
+    ".DS_Store",
+    ".Spotlight-V100",
+    ".TemporaryItems",
+    ".fseventsd",
+    "$RECYCLE.BIN",
+    "System Volume Information",
+    "Thumbs.db",
+    "desktop.ini",
+    "#recycle",
+    "#snapshot",
+    "@eaDir",
+    "@tmp",
+    ".stfolder",
+    ".stignore",
+    ".stversions",
+];
 /// Longest member name in a file name, which has at most 255 bytes.
 const MAX_NAME_CHARS: usize = 100;
 /// Sequence numbers per history. Six digits, which sort as text, then suffice for 100 histories.
@@ -45,6 +64,9 @@ impl BackupFile {
 
     /// Returns `None` if `name` is not that of a scheduled backup.
     pub fn parse(name: &str, bytes: u64) -> Option<BackupFile> {
+        if is_foreign_metadata(name) {
+            return None;
+        }
         let is_encrypted = name.ends_with(ENCRYPTED_SUFFIX);
         let stem = name.strip_suffix(if is_encrypted { ENCRYPTED_SUFFIX } else { SUFFIX })?;
         let fields: Vec<&str> = stem.rsplitn(4, '-').collect();
@@ -79,6 +101,11 @@ impl BackupFile {
     pub fn is_of(&self, member: &str) -> bool {
         self.member == portable(member)
     }
+}
+
+/// Whether macOS, Windows, a Synology or Syncthing creates an entry with this name beside the files that it stores or copies.
+pub fn is_foreign_metadata(name: &str) -> bool {
+    FOREIGN_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) || FOREIGN_NAMES.contains(&name)
 }
 
 /// The sequence number that follows `previous`, or that starts a new history. `all` are the member's backups, oldest first.

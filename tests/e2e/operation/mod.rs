@@ -2,6 +2,7 @@
 
 mod advice;
 mod dead_hardware;
+mod destination;
 mod encryption;
 mod etcd_snapshots;
 mod first_minutes;

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY, log_name};
+use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY, is_foreign_metadata, log_name};
 use bramble_core::config::Config;
 use bramble_core::error::Fault;
 use bramble_core::host::{Disk as _, OsDisk, Owner, retry_as_owner};
@@ -115,8 +115,9 @@ fn is_dedicated(dir: &Path, mounts: &Mounts) -> Result<bool> {
     };
     let logs: Vec<String> = names.iter().filter_map(|name| BackupFile::parse(name, 0)).map(|backup| log_name(&backup)).collect();
     let has_backups = !logs.is_empty();
-    // Partial files have a further suffix.
-    let has_other_files = names.iter().any(|name| !name.contains(".db") && !logs.contains(name));
+    // Partial files and conflicting copies have a further suffix.
+    let is_related = |name: &str| name.contains(".db") || logs.iter().any(|log| name.starts_with(log.trim_end_matches(".log")));
+    let has_other_files = names.iter().any(|name| !is_related(name) && !is_foreign_metadata(name));
     let is_named_so = dir.ends_with(SUBDIRECTORY) && mounts.holding(dir).is_none_or(|mount| mount.point != dir);
     Ok(has_backups && is_named_so || !has_other_files && (has_backups || is_named_so))
 }
