@@ -84,7 +84,8 @@ until_true "the service starts from a snapshot that root restored" serves
 
 inside sh -ec 'mkdir -p /mnt/backup /srv/disk; mount -t tmpfs none /mnt/backup; chmod 700 /srv/disk'
 inside bramble backup '/srv/100% "odd"' >/dev/null || fail "the service should back up outside the unit's writable paths"
-inside bramble backup /mnt/backup || fail "the service should back up to a disk"
+! inside bramble backup /mnt/backup || fail "backups to memory should need consent"
+inside bramble backup /mnt/backup --yes || fail "the service should back up to a disk"
 ! inside bramble backup /srv/disk/bramble || fail "a directory that the service's user cannot reach should be rejected"
 inside bramble backup | grep -q /mnt/backup/bramble || fail "backups should still go to the disk after a rejected directory"
 echo "ok: one command moves the backups, unless they then fail"

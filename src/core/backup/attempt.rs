@@ -141,6 +141,10 @@ impl BackupJob {
             let written = self.write_backup(&survey, store_bytes);
             self.has_outgrown_estimate |= written.as_ref().is_err_and(Fault::is_no_space);
             survey.chains.own.push(written?);
+            let destination = &self.transfer.destination;
+            if !destination.is_remote() {
+                self.surveyor.check_destination(destination, &destination.backups()?);
+            }
             "is saved and verified"
         };
         let newest = survey.newest().expect("a backup was found or written");
@@ -158,10 +162,8 @@ impl BackupJob {
     }
 
     fn report(&self, outcome: String, is_empty: bool) -> Report {
-        Report {
-            summary: self.surveyor.warnings.iter().fold(outcome, |summary, warning| format!("{summary}. Warning: {warning}")),
-            is_empty,
-        }
+        let warnings = self.surveyor.defects.iter().map(ToString::to_string).chain(self.surveyor.warnings.iter().cloned());
+        Report { summary: warnings.fold(outcome, |summary, warning| format!("{summary}. Warning: {warning}")), is_empty }
     }
 
     fn survey(&mut self) -> Result<Survey, Fault> {

@@ -15,6 +15,7 @@
 //! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
 //! | [`schedule`], [`request`], [`watchdog`] | Decide when to take a scheduled backup; take one on request; detect a hang |
 //! | [`attempt`], [`survey`], [`transfer`], [`includes`] | Take one; list the existing ones; write it and read it back; read the files that it carries |
+//! | [`defects`] | Check that they would survive a reboot, and are private |
 //! | [`names`], [`ledger`], [`retention`] | Name the backups; record which are this store's; choose those to remove |
 //! | [`lineage`], [`succession`] | The record of what a backup continues; decide whether the store still continues its backups |
 //! | [`source`], [`timeline`] | Resolve a reader's argument; choose a state among scheduled backups |
@@ -29,6 +30,7 @@ mod attempt;
 mod auth;
 mod changes;
 mod checksum;
+mod defects;
 mod destination;
 mod directory;
 mod early;
@@ -71,6 +73,7 @@ mod watchdog;
 pub use attachments::{Attachment, Attachments};
 pub use changes::{Chain, Replayed, Stop, log_name, requests_per_month};
 pub use checksum::Verifier;
+pub use defects::{Defect, find as find_defects};
 pub use destination::{Destination, SUBDIRECTORY};
 pub use directory::Placement;
 pub use encoder::{Compression, Encoding};

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_lite::future::block_on;
 
 use super::changes::{Chain, Link};
+use super::defects::{self, Defect};
 use super::destination::Destination;
 use super::directory::{self, Placement, Reserve};
 use super::encoder::{Compression, Encoding};
@@ -18,6 +19,7 @@ use super::timeline::read_headers;
 use super::transfer::Transfer;
 use crate::config::{Backups, Config};
 use crate::error::Fault;
+use crate::host::{Owner, volatility};
 use crate::metrics::BACKUPS;
 use crate::server::Handle;
 
@@ -43,6 +45,8 @@ pub struct Surveyor {
     pub recipients: Vec<Recipient>,
     /// The warnings of the last survey.
     pub warnings: Vec<String>,
+    /// The result of the last check of the destination.
+    pub defects: Vec<Defect>,
     server: Handle,
     carried_files: PathBuf,
     /// The data directory, and any separate WAL directory.
@@ -62,6 +66,7 @@ impl Surveyor {
             member: config.name.clone(),
             recipients,
             warnings: Vec::new(),
+            defects: Vec::new(),
             server,
             carried_files: config.dirs().carried_files(),
             store_dirs: config.wal_dir.iter().chain([&config.data_dir]).cloned().collect(),
@@ -82,6 +87,7 @@ impl Surveyor {
         ledger.update(|ledger| ledger.note_skips(&self.server.skips()));
         let reserve = self.prepare_directory(destination)?;
         let fulls = destination.backups()?;
+        self.check_destination(destination, &fulls);
         let last_before_rename = ledger.last_before_rename(&self.member, &destination.to_string(), &fulls);
         let all = self.list(fulls, transfer, ledger)?;
         let mut revision = self.server.revision();
@@ -111,6 +117,23 @@ impl Surveyor {
         let recipients = self.recipients.clone();
         let encoding = Encoding { compression: Compression::Gzip, recipients, attachments, is_single_member, lineage: None };
         Ok(Survey { chains, encoding, reserve })
+    }
+
+    /// Publishes the defects of a destination that has these `backups`. Each member checks its own.
+    pub fn check_destination(&mut self, destination: &Destination, backups: &[BackupFile]) {
+        let Destination::Directory(dir) = destination else { return };
+        let plain = backups.iter().filter(|backup| backup.is_of(&self.member) && !backup.is_encrypted);
+        let owner = Owner { user: rustix::process::geteuid().as_raw(), group: rustix::process::getegid().as_raw() };
+        let mut found = defects::find(dir, &Vec::from_iter(plain.map(|backup| dir.join(&backup.name))), owner);
+        // The store has a finding of its own, and nobody has chosen this directory.
+        if self.settings.is_default_dir && self.store_dirs.iter().any(|dir| volatility(dir).is_some()) {
+            found.retain(|defect| !matches!(defect, Defect::Volatile(..)));
+        }
+        for defect in found.iter().filter(|defect| !self.defects.contains(defect)) {
+            log::warn!(warning:% = defect; "the backups need attention");
+        }
+        BACKUPS.set_defects(found.clone());
+        self.defects = found;
     }
 
     /// The member's chains. Listing a log can take thousands of operations, so it is left out where no decision needs it.

@@ -30,8 +30,8 @@ mod write_back;
 
 pub(crate) use claim::{check_claim, claim_directories, release_directories};
 pub(crate) use device::{DeviceMeter, DeviceWear};
-pub(crate) use file_system::{Volatility, WritePath, disable_copy_on_write};
-pub use file_system::{free_bytes, volatility};
+pub use file_system::{Volatility, free_bytes, volatility};
+pub(crate) use file_system::{WritePath, disable_copy_on_write};
 pub use memory::{anonymous_memory, share_one_heap, trim_heap};
 pub(crate) use note::NOTE_FILE;
 pub(crate) use owner::inherit_owner;

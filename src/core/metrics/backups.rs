@@ -4,6 +4,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::text::Text;
+use crate::backup::Defect;
 
 pub(crate) static BACKUPS: BackupMetrics = BackupMetrics(Mutex::new(None));
 
@@ -64,6 +65,8 @@ pub struct BackupStatus {
     pub(crate) bootstrap_keys: Option<Vec<String>>,
     /// Whether that backup carries the key of a CA.
     pub(crate) has_ca: Option<bool>,
+    /// The reasons why the backups do not count.
+    pub(crate) defects: Vec<Defect>,
     /// Problems that do not stop backups.
     pub(crate) warnings: Vec<String>,
     /// The last good backup is dated after the clock, so `age` counts from startup.
@@ -78,6 +81,13 @@ pub struct BackupStatus {
     pub(crate) unsaved_revisions: u64,
     /// Time since the backups last had every revision. Zero if they do now.
     pub(crate) unsaved_for: Duration,
+}
+
+impl BackupStatus {
+    /// Whether a reboot would lose the backups.
+    pub(crate) fn is_volatile(&self) -> bool {
+        self.defects.iter().any(|defect| matches!(defect, Defect::Volatile(..)))
+    }
 }
 
 impl BackupMetrics {
@@ -179,6 +189,10 @@ impl BackupMetrics {
 
     pub fn set_has_ca(&self, has_ca: bool) {
         self.update(|status| status.has_ca = Some(has_ca));
+    }
+
+    pub fn set_defects(&self, defects: Vec<Defect>) {
+        self.update(|status| status.defects = defects);
     }
 
     pub fn set_warnings(&self, warnings: Vec<String>) {

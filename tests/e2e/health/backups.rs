@@ -29,7 +29,9 @@ fn default_installations_only_get_notes() {
     service.restart();
     sync(&service, 1);
     until("a backup", || status(&service)["backups"]["revision"].as_i64());
-    assert_eq!(status(&service)["findings"], serde_json::json!([]));
+    // An ordinary user has no other device than memory.
+    expect(&service, "backup-volatile", "warning", "a reboot loses it");
+    assert_eq!(status(&service)["findings"].as_array().unwrap().len(), 1);
 }
 
 #[test]

@@ -8,8 +8,7 @@ use crate::e2e::cluster::setup::boards::Boards;
 use crate::support::cluster::members::until_slowly;
 use crate::support::wait::{DEADLINE, until_within};
 
-const MOUNT_USB: &str =
-    "echo bramble:x:999:999::/:/bin/false >/etc/passwd; mount -t tmpfs none /mnt; mkdir /mnt/usb; mount -t tmpfs none /mnt/usb";
+const MOUNT_USB: &str = "echo bramble:x:999:999::/:/bin/false >/etc/passwd; mount -t tmpfs none /mnt; new-disk /mnt/usb";
 
 fn status(boards: &Boards, number: u8) -> Value {
     serde_json::from_str(&boards.on(number, "bramble status -w json").success()).unwrap()
@@ -57,7 +56,7 @@ fn system_printed_commands_turn_backups_on_and_move_them() {
     until_slowly("the service", || boards.on(1, "bramble put a b").text().contains("OK").then_some(()));
     boards.on(1, "bramble backup --off").success();
     boards.on(1, &remedy(&boards, 1, "backups-off")).success();
-    expect_findings(&boards, 1, &["backup-same-device"]);
+    expect_findings(&boards, 1, &["backup-volatile", "backup-same-device"]);
     boards.on(1, &remedy(&boards, 1, "backup-same-device")).success();
     expect_findings(&boards, 1, &[]);
 }

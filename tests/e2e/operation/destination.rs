@@ -2,6 +2,7 @@
 
 use super::site::Site;
 use super::start::{Start, wipe_card};
+use crate::support::skipped;
 
 #[test]
 fn system_files_of_other_systems_hide_no_backup() {
@@ -19,4 +20,49 @@ fn system_files_of_other_systems_hide_no_backup() {
     let output = site.ok("bramble restore /mnt/ssd/copy --yes");
     assert!(output.contains("and its log") && output.contains("now go to /mnt/ssd/copy. "), "{output}");
     site.ok("bramble get mistake | grep mistake");
+}
+
+/// The ids of the problems of `pi1`, apart from that of its store's tmpfs.
+fn problems(site: &Site) -> Vec<String> {
+    site.problems(1).into_iter().map(|finding| finding.id).filter(|id| id != "store-in-memory").collect()
+}
+
+#[test]
+fn system_healthy_backups_survive_a_reboot_and_are_private() {
+    // These boards run the service as root.
+    const PRIVATE: &str = "-o umask=077";
+    const NTFS: &str = "mkntfs -qFf image";
+    const EXFAT: &str = "mkfs.exfat image";
+    const LOOP: &str = "device=$(losetup --find --show image); trap 'losetup -d $device' EXIT";
+    const READ_AS_OTHER: &str =
+        "setpriv --reuid=65534 --regid=65534 --clear-groups sh -c 'zcat /mnt/disk/*/*.db.gz' | grep -a planted";
+    let Some(site) = Start::Switched.boot() else { return };
+    if site.run("command -v ntfs-3g && command -v mkfs.exfat && command -v mount.exfat-fuse").code != Some(0) {
+        return skipped("install ntfs-3g, exfatprogs and exfat-fuse");
+    }
+    site.ok("bramble put /registry/secrets/shop/login planted; mkdir /mnt/disk lower upper work");
+    for (format, mount, defect) in [
+        ("mkfs.ext4 -q image", "mount -o loop image".to_owned(), None),
+        (NTFS, "ntfs-3g image".to_owned(), Some("backup-readable")),
+        (NTFS, format!("ntfs-3g {PRIVATE} image"), None),
+        (EXFAT, format!("{LOOP}; mount.exfat-fuse $device"), Some("backup-readable")),
+        (EXFAT, format!("{LOOP}; mount.exfat-fuse {PRIVATE} $device"), None),
+        (":", "mount -t tmpfs none".to_owned(), Some("backup-volatile")),
+        (":", "mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work none".to_owned(), Some("backup-volatile")),
+    ] {
+        println!("{mount}");
+        let mount = format!("{mount} /mnt/disk");
+        site.ok(&format!("rm -f image; truncate -s 100M image; {format}; {mount}"));
+        if defect.is_some() {
+            site.refuses("bramble backup /mnt/disk", 1, "--yes");
+        }
+        let output = site.ok("bramble backup /mnt/disk --yes >/dev/null; bramble backup");
+        assert_eq!(output.contains("Warning"), defect.is_some(), "{output}");
+        assert_eq!(problems(&site), Vec::from_iter(defect));
+        assert_eq!(site.run(READ_AS_OTHER).code == Some(0), defect == Some("backup-readable"));
+        site.ok("bramble backup --off; umount /mnt/disk");
+        if defect.is_none() {
+            site.prints(&format!("{mount}; bramble registry ls secrets --backup /mnt/disk; umount /mnt/disk"), &["login"]);
+        }
+    }
 }

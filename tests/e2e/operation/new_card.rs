@@ -91,7 +91,7 @@ fn system_added_board_gets_neither_the_address_nor_the_disk_of_another() {
     assert_is_customised(&site, 2);
     assert_eq!(site.run_on(2, &format!("ls /etc/rancher; wc -l <{CONFIG}")).success(), "k3s\n1\n");
 
-    site.run_on(2, "mount -t tmpfs none /mnt; mkdir /mnt/usb; mount -t tmpfs none /mnt/usb").success();
+    site.run_on(2, "mount -t tmpfs none /mnt; new-disk /mnt/usb").success();
     site.prints("bramble cluster sync --ssh", &["now go to /mnt/usb/bramble"]);
 }
 

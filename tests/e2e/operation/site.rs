@@ -55,7 +55,7 @@ impl Site {
             let unpack = format!("enter pi{number} 'cat >k3s; chmod +x k3s' <'{K3S}'");
             site.boards.sh(&format!("scp -r bramble-cluster/pi{number} pi{number}:; {unpack}")).success();
         }
-        site.on_all("for dir in /mnt /mnt/usb /mnt/ssd; do mkdir -p $dir; mount -t tmpfs none $dir; done");
+        site.on_all("mount -t tmpfs none /mnt; new-disk /mnt/usb; new-disk /mnt/ssd");
         site.on_all("echo bramble:x:999:999::/:/bin/false >/etc/passwd");
         Some(site)
     }

@@ -9,7 +9,7 @@ fn system_backup_keeps_only_proven_settings() {
     board.prints("bramble backup /mnt/usb", &["is writable", "now go to /mnt/usb/bramble", "not encrypted"]);
     assert_eq!(board.ok("stat -c %u:%a /mnt/usb/bramble /etc/bramble-backup/backup.env | xargs"), "999:700 0:600\n");
     board.ok("bramble put a 1; mkdir /mnt/full; mount -t tmpfs -o size=4k none /mnt/full; echo x >/mnt/full/file");
-    board.run("bramble backup /mnt/full").failure(1, "The previous settings are back in force");
+    board.run("bramble backup /mnt/full --yes").failure(1, "The previous settings are back in force");
 
     let before = board.footprint();
     for (arguments, code, cause) in [

@@ -32,7 +32,7 @@ impl Board {
     /// The first of `boards`.
     fn with_disk(boards: Boards) -> Board {
         let board = Board(boards);
-        board.ok("mount -t tmpfs none /mnt; mkdir /mnt/usb; mount -t tmpfs none /mnt/usb");
+        board.ok("mount -t tmpfs none /mnt; new-disk /mnt/usb");
         board.ok(&format!("echo bramble:x:999:999::/:/bin/false >/etc/passwd; echo {SECRET_KEY} >key.txt"));
         board
     }

@@ -61,6 +61,12 @@ impl Change {
         plan::decide(&facts)
     }
 
+    /// The defects that the backups would have in a new directory, as clauses.
+    pub fn defects(&self) -> Result<Vec<String>> {
+        let Some(dir) = self.new_dir().filter(|dir| *dir != Path::new(DEFAULT_BACKUP_DIR)) else { return Ok(Vec::new()) };
+        Ok(directory::predict_defects(dir, !self.recipients.is_empty(), &self.mounts)?.iter().map(ToString::to_string).collect())
+    }
+
     /// Whether plain backups would follow this member's encrypted ones, as after a restore that could not read their recipients. An
     /// unused store takes no backup, and gets the recipients with its restore.
     pub fn ends_encryption(&self, service: &Service) -> bool {

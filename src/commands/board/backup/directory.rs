@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY, is_foreign_metadata, log_name};
+use bramble_core::backup::{BackupFile, Defect, Destination, SUBDIRECTORY, find_defects, is_foreign_metadata, log_name};
 use bramble_core::config::Config;
 use bramble_core::error::Fault;
 use bramble_core::host::{Disk as _, OsDisk, Owner, retry_as_owner};
@@ -37,6 +37,17 @@ pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf>
 /// Whether `dir` is new, and on the card although its path suggests a disk.
 pub fn is_unmounted(dir: &Path, mounts: &Mounts) -> bool {
     MOUNT_PARENTS.iter().any(|parent| dir.starts_with(parent)) && mounts.holding(dir).is_none() && !dir.exists()
+}
+
+/// The defects that backups in `dir` would have. For plain ones, an empty file shows which owner and mode they would get.
+pub fn predict_defects(dir: &Path, is_encrypted: bool, mounts: &Mounts) -> Result<Vec<Defect>> {
+    let existing = if dir.exists() { dir } else { parent(dir) };
+    let probe = if is_encrypted { None } else { tempfile::NamedTempFile::new_in(existing).ok() };
+    // A share may give root's files another owner than the service's, so only their mode counts there.
+    let is_share = mounts.above(dir).any(Mount::is_remote);
+    let owner = if is_share { probe.as_ref().and_then(|file| Owner::of(file.path())) } else { access::find_user()? };
+    let owner = owner.unwrap_or(Owner { user: 0, group: 0 });
+    Ok(find_defects(dir, &Vec::from_iter(probe.iter().map(|file| file.path().to_owned())), owner))
 }
 
 /// Creates `dir` if it is missing, and gives it to the service's user. `members` are the names that this board has had.

@@ -128,7 +128,7 @@ impl BackupArgs {
         {
             plan.say(change::describe_log(destination, plan::log_interval(destination)));
         }
-        plan.risks.clone_from(&activation.risks);
+        plan.risks = [activation.risks.clone(), change.defects()?].concat();
         if !self.no_encryption && change.ends_encryption(service) {
             plan.risks.push(
                 "this board's last backup there is encrypted, and the next would not be. Add --recipient, or --no-encryption"

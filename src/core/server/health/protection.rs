@@ -32,7 +32,7 @@ pub(crate) enum BackupPlace {
     /// The first attempt has not ended, or the member has not reported.
     Unknown = 0,
     Off = 1,
-    /// To the device of the store or of the operating system.
+    /// To the device of the store or of the operating system, or to memory.
     OnBoard = 2,
     OffBoard = 3,
     /// They should leave the board, but the last attempt failed.
@@ -63,7 +63,7 @@ impl Protection {
 
 impl BackupPlace {
     fn of(status: &BackupStatus) -> BackupPlace {
-        if status.shares_device || status.is_on_system_device {
+        if status.shares_device || status.is_on_system_device || status.is_volatile() {
             BackupPlace::OnBoard
         } else if status.error.is_some() {
             BackupPlace::Failing

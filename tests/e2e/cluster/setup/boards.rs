@@ -20,13 +20,25 @@ const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const SCRIPT_DEADLINE: Duration = Duration::from_secs(200);
 
 /// The commands of the operator's machine and the boards. `NAME.pid` holds the process that created a board's namespaces.
-const COMMANDS: [(&str, &str); 5] = [
+const COMMANDS: [(&str, &str); 6] = [
     ("enter", ENTER),
+    ("new-disk", NEW_DISK),
     ("ssh", ENTER),
     ("scp", "#!/bin/sh\ntar -C \"$(dirname \"$2\")\" -c \"$(basename \"$2\")\" | ssh \"${3%:}\" tar -xm\n"),
     ("sudo", "#!/bin/sh\nexec \"$@\"\n"),
     ("systemctl", include_str!("systemctl.sh")),
 ];
+
+/// Mounts an empty disk at a directory. Backups on a tmpfs would not count.
+const NEW_DISK: &str = r#"#!/bin/sh -e
+image=$(mktemp -p /run)
+truncate -s 4G "$image"
+mkfs.ext4 -q -O ^has_journal -E lazy_itable_init,nodiscard "$image"
+mkdir -p "$1"
+mount -o loop,noinit_itable "$image" "$1"
+rm -r "$image" "$1/lost+found"
+chmod 1777 "$1"
+"#;
 
 /// Stands in for `ssh`: runs a command on the board that has a name or an address.
 const ENTER: &str = r#"#!/bin/sh
@@ -65,7 +77,7 @@ ip address add 10.80.0.100/24 dev lan
 const INIT: &str = r#"
 mount -t tmpfs none /run
 mkdir /run/bin
-for name in bramble bramble-under-test etcd etcdctl etcdutl sudo systemctl; do
+for name in bramble bramble-under-test etcd etcdctl etcdutl new-disk sudo systemctl; do
     touch /run/bin/$name
     mount --bind "$1/$name" /run/bin/$name
 done

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Severity::{Critical, Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, backup_command, client_command, log_command, span};
+use crate::backup::Defect;
 use crate::metrics::BackupStatus;
 use crate::net::tls::Expiry;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
@@ -80,7 +81,15 @@ pub fn backups(health: &Health) -> Vec<Finding> {
     });
     let old = old_backup(backups).into_iter().chain(lagging_log(backups)).map(|finding| finding.run(command("")));
     let incomplete = |warning| Finding::new("backup-attention", Warning, format!("The backups need attention: {warning}."));
-    failing.into_iter().chain(old).chain(backups.warnings.iter().map(incomplete)).collect()
+    let unfit = backups.defects.iter().map(|defect| {
+        let id = match defect {
+            Defect::Volatile(..) => "backup-volatile",
+            Defect::Readable(_) => "backup-readable",
+        };
+        Finding::new(id, Warning, format!("The backups are not safe, because {defect}. The next backup checks that again."))
+            .run(command(""))
+    });
+    failing.into_iter().chain(old).chain(unfit).chain(backups.warnings.iter().map(incomplete)).collect()
 }
 
 fn lagging_log(backups: &BackupStatus) -> Option<Finding> {

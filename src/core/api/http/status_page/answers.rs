@@ -78,6 +78,7 @@ fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let backups = match &health.backups {
         _ if health.voters().count() > 1 => return answer(Failing, "Unknown", "No other member is working."),
         None => return answer(Degraded, "Everything", "Backups are off."),
+        Some(backups) if backups.is_volatile() => return answer(Degraded, "Everything", "A reboot would lose the backups."),
         Some(backups) if backups.shares_device => return answer(Degraded, "Everything", "The backups are on the same card."),
         Some(backups) if backups.saved_revision <= 1 && !backups.is_store_empty => {
             return answer(Degraded, "Everything", "No backup is known.");

@@ -205,7 +205,11 @@ impl MemberStatus {
     /// One line about the changes that the backups lack, if there are any or the log is on.
     fn unsaved_summary(&self) -> Option<(&'static str, String)> {
         let backups = self.health.backups.as_ref().filter(|backups| backups.log.is_some() || backups.unsaved_revisions > 0)?;
-        let loss = self.unsaved_work().map_or("nothing".to_owned(), |time| format!("the changes of the last {}", span(time)));
+        let loss = match self.unsaved_work() {
+            _ if backups.is_volatile() => "everything after a reboot".to_owned(),
+            None => "nothing".to_owned(),
+            Some(time) => format!("the changes of the last {}", span(time)),
+        };
         let log = backups.log.as_ref().map_or("off".to_owned(), |log| format!("sent every {}", span(log.interval)));
         Some(("unsaved", format!("a restore would lose {loss}; the backup log is {log}")))
     }
