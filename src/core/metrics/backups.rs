@@ -84,6 +84,11 @@ pub struct BackupStatus {
 }
 
 impl BackupStatus {
+    /// Whether the destination has not shown how much the backups lack, as after a boot without its disk.
+    pub(crate) fn is_loss_unknown(&self) -> bool {
+        self.revision.is_none() && self.error.is_some()
+    }
+
     /// Whether a reboot would lose the backups.
     pub(crate) fn is_volatile(&self) -> bool {
         self.defects.iter().any(|defect| matches!(defect, Defect::Volatile(..)))

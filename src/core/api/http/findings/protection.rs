@@ -96,7 +96,8 @@ fn lagging_log(backups: &BackupStatus) -> Option<Finding> {
     let log = backups.log.as_ref()?;
     let is_late = backups.unsaved_revisions > 0 && log.lag > log.interval.saturating_mul(2).saturating_add(LOG_GRACE);
     let cause = log.error.as_deref().or(is_late.then_some("it waits for its destination, or for a full backup"))?;
-    Some(Finding::new("backup-log-behind", Warning, format!("The backup log is {} behind: {cause}.", span(log.lag))))
+    let bound = if backups.is_loss_unknown() { "at least " } else { "" };
+    Some(Finding::new("backup-log-behind", Warning, format!("The backup log is {bound}{} behind: {cause}.", span(log.lag))))
 }
 
 fn old_backup(backups: &BackupStatus) -> Option<Finding> {

@@ -80,6 +80,9 @@ fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
         None => return answer(Degraded, "Everything", "Backups are off."),
         Some(backups) if backups.is_volatile() => return answer(Degraded, "Everything", "A reboot would lose the backups."),
         Some(backups) if backups.shares_device => return answer(Degraded, "Everything", "The backups are on the same card."),
+        Some(backups) if backups.is_loss_unknown() => {
+            return answer(Degraded, "Unknown", "No backup has been found since the start.");
+        }
         Some(backups) if backups.saved_revision <= 1 && !backups.is_store_empty => {
             return answer(Degraded, "Everything", "No backup is known.");
         }

@@ -113,6 +113,8 @@ struct Backups<'a> {
     shares_device: bool,
     unsaved_revisions: u64,
     unsaved_seconds: u64,
+    /// If not, those two count from the first revision and from the start.
+    is_unsaved_known: bool,
     log_interval_seconds: Option<u64>,
     log_error: Option<&'a str>,
     is_encrypted: bool,
@@ -169,6 +171,7 @@ pub fn write(status: &MemberStatus) -> String {
         shares_device: backups.shares_device,
         unsaved_revisions: backups.unsaved_revisions,
         unsaved_seconds: backups.unsaved_for.as_secs(),
+        is_unsaved_known: backups.revision.is_some() || backups.is_store_empty,
         log_interval_seconds: backups.log.as_ref().map(|log| log.interval.as_secs()),
         log_error: backups.log.as_ref().and_then(|log| log.error.as_deref()),
         is_encrypted: status.health.setup.recipients.is_some(),

@@ -207,6 +207,7 @@ impl MemberStatus {
         let backups = self.health.backups.as_ref().filter(|backups| backups.log.is_some() || backups.unsaved_revisions > 0)?;
         let loss = match self.unsaved_work() {
             _ if backups.is_volatile() => "everything after a reboot".to_owned(),
+            _ if backups.revision.is_none() && !backups.is_store_empty => "an unknown amount".to_owned(),
             None => "nothing".to_owned(),
             Some(time) => format!("the changes of the last {}", span(time)),
         };
@@ -216,9 +217,10 @@ impl MemberStatus {
 
     /// One line about scheduled backups.
     fn backup_summary(&self) -> Option<String> {
-        let BackupStatus { interval, revision, age, ref destination, shares_device, is_age_unknown, .. } =
-            *self.health.backups.as_ref()?;
+        let backups = self.health.backups.as_ref()?;
+        let BackupStatus { interval, revision, age, ref destination, shares_device, is_age_unknown, .. } = *backups;
         let last = match revision {
+            None if backups.is_loss_unknown() => "last good one unknown".to_owned(),
             None => "none yet".to_owned(),
             Some(revision) if is_age_unknown => format!("last good at revision {revision}, dated after this board's clock"),
             Some(revision) => format!("last good {} ago at revision {revision}", span(age)),
