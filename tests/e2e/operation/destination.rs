@@ -3,6 +3,7 @@
 use super::site::Site;
 use super::start::{Start, wipe_card};
 use crate::support::skipped;
+use crate::support::wait::until;
 
 #[test]
 fn system_files_of_other_systems_hide_no_backup() {
@@ -65,4 +66,19 @@ fn system_healthy_backups_survive_a_reboot_and_are_private() {
             site.prints(&format!("{mount}; bramble registry ls secrets --backup /mnt/disk; umount /mnt/disk"), &["login"]);
         }
     }
+}
+
+#[test]
+fn system_missing_disk_has_an_unknown_loss_and_a_new_one_gets_its_command() {
+    let Some(site) = Start::BackedUp.boot() else { return };
+    site.ok("systemctl stop bramble; umount /mnt/usb; systemctl start bramble");
+    let status = site.eventually("bramble status >status; grep -q 'backup failed' status; cat status");
+    assert!(status.contains("last good one unknown") && status.contains("lose an unknown amount"), "{status}");
+
+    site.ok("mkdir -m 750 /mnt/pi; new-disk /mnt/pi/disk");
+    site.refuses("bramble backup /mnt/pi/disk", 1, "chmod o+x /mnt/pi");
+    let output = site.run("new-disk /mnt/usb; bramble backup");
+    output.failure(1, "A disk is mounted there");
+    site.ok(output.stderr.split_once("run: ").unwrap().1);
+    until("a healthy status", || problems(&site).is_empty().then_some(()));
 }

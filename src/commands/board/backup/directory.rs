@@ -31,7 +31,10 @@ pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf>
     }
     check_value(&path.to_string_lossy(), "the directory's path")?;
     // Under a missing mount, a missing subdirectory makes backups fail instead of filling the card.
-    Ok(if is_dedicated(&path, mounts)? { path } else { path.join(SUBDIRECTORY) })
+    let dir = if is_dedicated(&path, mounts)? { path } else { path.join(SUBDIRECTORY) };
+    // On the disk itself, the mount options may give the service's user access once that exists.
+    access::check_can_enter(parent(mounts.holding(&dir).map_or(&dir, |mount| &mount.point)))?;
+    Ok(dir)
 }
 
 /// Whether `dir` is new, and on the card although its path suggests a disk.

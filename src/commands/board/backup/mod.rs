@@ -28,11 +28,13 @@ mod watcher;
 use std::ffi::OsString;
 use std::path::Path;
 
-use bramble_core::backup::{Destination, Recipient, check_recipients};
+use bramble_core::backup::{Destination, Recipient, SUBDIRECTORY, check_recipients};
 use bramble_core::config::lossless;
-use bramble_core::escape::shell_argument;
+use bramble_core::escape::{shell_argument, shell_word};
 use bramble_core::ext::ConfigExt as _;
+use bramble_core::pending_file::parent;
 
+use super::machine::mounts::Mounts;
 use super::machine::paths::DEFAULT_BACKUP_DIR;
 use super::machine::service::Service;
 use super::operation::pending::is_on_trial;
@@ -67,7 +69,11 @@ impl BackupArgs {
             }
             let line = format!("Plan: take a backup in {}.", current_destination(&service)?);
             let plan = if operation.consent.dry_run { Plan::new(line) } else { Plan::default() };
-            if operation.agree(&plan)? { back_up_now(&service) } else { Ok(()) }
+            if operation.agree(&plan)? {
+                back_up_now(&service).map_err(|error| advise_on_new_disk(error, &service))
+            } else {
+                Ok(())
+            }
         })
     }
 
@@ -154,6 +160,17 @@ impl BackupArgs {
 pub fn back_up_now(service: &Service) -> Result<()> {
     refresh_or_warn(&service.config.dirs(), None);
     back_up(service)
+}
+
+/// Only the owner can tell a new disk from a wrong one, so the backups' directory is never created without a request.
+fn advise_on_new_disk(error: CommandError, service: &Service) -> CommandError {
+    match (installed_destination(service), Mounts::current()) {
+        (Some(Destination::Directory(dir)), Ok(mounts)) if mounts.holding(&dir).is_some() && !dir.exists() => {
+            let place = shell_word(if dir.ends_with(SUBDIRECTORY) { parent(&dir) } else { &dir });
+            error.remedy(format!("A disk is mounted there. If it is a new one for the backups, run: sudo bramble backup {place}"))
+        }
+        _ => error,
+    }
 }
 
 /// The destination of the service's backups, unless they are off.
