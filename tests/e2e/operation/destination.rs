@@ -82,3 +82,13 @@ fn system_missing_disk_has_an_unknown_loss_and_a_new_one_gets_its_command() {
     site.ok(output.stderr.split_once("run: ").unwrap().1);
     until("a healthy status", || problems(&site).is_empty().then_some(()));
 }
+
+#[test]
+fn system_dry_run_reports_a_damaged_piece_beside_a_newer_store() {
+    let Some(site) = Start::BackedUp.boot() else { return };
+    let piece = site.eventually("ls /mnt/usb/bramble/*.log/000001*.gz");
+    let piece = piece.lines().last().unwrap();
+    site.ok(&format!("systemctl stop k3s; systemctl stop bramble; truncate --size=-20 {piece}"));
+    let output = site.run("bramble restore /mnt/usb --dry-run").text();
+    assert!(output.lines().any(|line| line.starts_with("Warning") && line.contains(piece)), "{output}");
+}

@@ -10,7 +10,7 @@ use super::choice::{Incumbent, Newer};
 use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
-use crate::terminal::{Result, choose, failure, label};
+use crate::terminal::{Result, choose, failure, label, print_lines};
 
 /// The most histories that a report names beside the chosen one.
 const MAX_ALTERNATIVES: usize = 3;
@@ -109,6 +109,10 @@ impl Histories<'_> {
                 newer => newer,
             },
         };
+        // A chosen backup has these in its plan. They matter as much on the day when the store is lost.
+        if let (Newer::Store, Some((_, backup))) = (&newer, &opened) {
+            print_lines("Warning: ", &backup.backup.warnings);
+        }
         match newer {
             Newer::Backup => Ok(found(opened)),
             // The newer backup is damaged.
