@@ -286,6 +286,7 @@ mod tests {
                 revoked_count: 1,
                 revoked_keys: vec![7],
                 is_encrypted: Some(true),
+                recipients: None,
             }),
             is_unavailable: true,
             has_headroom: true,

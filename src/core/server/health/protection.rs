@@ -1,6 +1,9 @@
 //! The backups and revocations of a member, as it reports them to the others.
 
+use std::collections::BTreeSet;
+
 use super::setup::Setup;
+use crate::host::crc32c::crc32c;
 use crate::metrics::{BACKUPS, BackupStatus};
 use crate::net::tls::revoked_key_prefixes;
 
@@ -23,6 +26,9 @@ pub(crate) struct Protection {
     /// Whether its backups are encrypted. Releases before 0.7.0 do not tell.
     #[prost(bool, optional, tag = "5")]
     pub is_encrypted: Option<bool>,
+    /// A checksum of its set of recipients, if it has any. Releases before 0.8.0 do not tell.
+    #[prost(fixed32, optional, tag = "6")]
+    pub recipients: Option<u32>,
 }
 
 /// Where a member's backups go.
@@ -50,6 +56,7 @@ impl Protection {
             revoked_count: revoked.len() as u64,
             revoked_keys: if revoked.len() <= MAX_REVOKED_KEYS { revoked } else { Vec::new() },
             is_encrypted: Some(setup.recipients.is_some()),
+            recipients: setup.recipients.as_deref().map(checksum),
         }
     }
 
@@ -59,6 +66,11 @@ impl Protection {
         let missing = other.revoked_keys.iter().filter(|key| is_complete && self.revoked_keys.binary_search(key).is_err());
         other.revoked_count.saturating_sub(self.revoked_count).max(missing.count() as u64)
     }
+}
+
+fn checksum(recipients: &[String]) -> u32 {
+    let keys = BTreeSet::from_iter(recipients.iter().map(|key| key.to_ascii_lowercase()));
+    crc32c(String::from_iter(keys).as_bytes())
 }
 
 impl BackupPlace {

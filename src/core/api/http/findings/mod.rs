@@ -56,6 +56,7 @@ const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[
     restore::ca,
     restore::off_board,
     secrets::mixed_encryption,
+    secrets::mixed_recipients,
     secrets::open_store,
     cluster::versions,
     cluster::size,

@@ -1,5 +1,7 @@
 //! Checks who can read the data.
 
+use std::collections::BTreeMap;
+
 use super::Severity::{Note, Warning};
 use super::{Finding, backup_command, client_command};
 use crate::server::{BackupPlace, Exposure, Health, MemberHealth};
@@ -27,6 +29,32 @@ pub fn mixed_encryption(health: &Health) -> Vec<Finding> {
     };
     let message = format!("The backups of {exposed} leave the board unencrypted, unlike those of {encrypting}: {advice}.");
     vec![Finding::new("backup-unencrypted", Warning, message).run(command)]
+}
+
+/// No member knows which of the keys the owner still has, so the finding prints none.
+pub fn mixed_recipients(health: &Health) -> Vec<Finding> {
+    let mut groups: BTreeMap<u32, Vec<String>> = BTreeMap::new();
+    for member in &health.members {
+        if let Some(recipients) = member.contact.protection.as_ref().and_then(|report| report.recipients) {
+            groups.entry(recipients).or_default().push(member.label());
+        }
+    }
+    let mut names = Vec::from_iter(groups.values().map(|labels| labels.join(" and ")));
+    names.sort();
+    let [first, others @ ..] = &names[..] else { return Vec::new() };
+    if others.is_empty() {
+        return Vec::new();
+    }
+    let advice = if health.setup.is_service {
+        "on each board that lacks your current public key, run `sudo bramble backup --recipient KEY`"
+    } else {
+        "give all members the same --backup-recipient"
+    };
+    let message = format!(
+        "The backups of {first} are encrypted for other keys than those of {}, so your key may not open them all: {advice}.",
+        others.join(", or ")
+    );
+    vec![Finding::new("backup-keys-differ", Warning, message)]
 }
 
 pub fn open_store(health: &Health) -> Vec<Finding> {

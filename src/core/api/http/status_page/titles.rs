@@ -45,6 +45,7 @@ const TITLES: &[(&str, &str)] = &[
     ("backup-same-device backup-on-card off-board-backups-ended backup-destination-lost", "Backups stay on the board"),
     ("backup-incomplete backup-token backup-lacks-ca", "Backups are incomplete"),
     ("backup-unencrypted", "Some backups are not encrypted"),
+    ("backup-keys-differ", "The backups have different keys"),
     ("backup-readable", "Other users can read the backups"),
     ("backup-volatile", "A reboot would lose the backups"),
     ("backup-failing", "Backups fail"),
