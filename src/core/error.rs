@@ -247,6 +247,20 @@ impl Fault {
     }
 }
 
+impl Error {
+    /// The name of the error for the server's own messages, such as `member not found`. Clients get etcd's texts.
+    pub(crate) fn in_words(&self) -> String {
+        let mut words = String::new();
+        for letter in format!("{self:?}").chars().take_while(char::is_ascii_alphanumeric) {
+            if letter.is_ascii_uppercase() && !words.is_empty() {
+                words.push(' ');
+            }
+            words.push(letter.to_ascii_lowercase());
+        }
+        words
+    }
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.details.remedy {

@@ -60,9 +60,9 @@ enum Compressor<W: Write> {
     Zip(Box<ZipWriter<zip::write::StreamWriter<W>>>),
 }
 
-enum Encrypter<W> {
+enum Encrypter<W: Write> {
     None(W),
-    Age(age::stream::StreamWriter<W>),
+    Age(age::stream::StreamWriter<io::BufWriter<W>>),
 }
 
 impl<W: Write> Encoder<W> {
@@ -94,7 +94,7 @@ impl<W: Write> Encoder<W> {
         };
         match output {
             Encrypter::None(output) => Ok(output),
-            Encrypter::Age(writer) => writer.finish(),
+            Encrypter::Age(writer) => writer.finish()?.into_inner().map_err(io::IntoInnerError::into_error),
         }
     }
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, BufRead, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -76,10 +76,15 @@ pub fn check_recipients(recipients: &[Recipient]) -> Result<(), String> {
     Ok(())
 }
 
+/// More than the longest stanza of a header, which is that of a post-quantum key.
+const HEADER_BYTES_PER_RECIPIENT: usize = 4096;
+
 /// Writes the header for `recipients`, and returns the writer of the contents.
-pub fn encrypt<W: Write>(output: W, recipients: &[Recipient]) -> io::Result<StreamWriter<W>> {
+pub fn encrypt<W: Write>(output: W, recipients: &[Recipient]) -> io::Result<StreamWriter<BufWriter<W>>> {
     check_recipients(recipients).map_err(io::Error::other)?;
     let keys: Vec<_> = recipients.iter().map(|recipient| recipient.key().expect("validated when parsed")).collect();
+    // The library would describe a failed write of the header in Rust's debug format, and lose its kind.
+    let output = BufWriter::with_capacity(HEADER_BYTES_PER_RECIPIENT * (keys.len() + 1), output);
     Encryptor::with_recipients(keys.iter().map(Box::as_ref)).map_err(io::Error::other)?.wrap_output(output)
 }
 
@@ -173,6 +178,14 @@ fn read_identity_file(path: &Path) -> Result<String, Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn full_disk_keeps_its_error() {
+        let recipient = age::x25519::Identity::generate().to_public().to_string().parse().unwrap();
+        let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+        let error = encrypt(full, &[recipient]).unwrap().finish().unwrap().flush().unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+    }
 
     #[test]
     fn header_is_bounded_in_stanzas_and_arguments() {

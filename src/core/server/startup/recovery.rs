@@ -321,7 +321,7 @@ impl RecoveredWal {
             entries.push(Entry { id: last, kind: EntryKind::ConfChange, data: change.encode() });
             members
                 .change(change)
-                .map_err(|error| Fault::new(format!("--force-new-cluster: membership change rejected: {error:?}")))?;
+                .map_err(|error| Fault::new(format!("--force-new-cluster: membership change rejected: {}", error.in_words())))?;
         }
         self.append(HardState { commit: last.index, ..self.hard_state }, entries)
     }

@@ -108,7 +108,7 @@ impl Replacer<'_> {
         match decode_response(response) {
             Ok(response) if response.cluster.is_some() => Ok(()),
             Ok(_) => Err(failed("permission denied")),
-            Err(error) => Err(failed(&format!("{error:?}"))),
+            Err(error) => Err(failed(&error.in_words())),
         }
     }
 

@@ -46,7 +46,7 @@ pub fn drain(record: &mut Handover, converted: Option<i64>) -> Result<()> {
 fn read_log_end(config: &Config, converted: Option<i64>) -> Result<LogEnd> {
     let mut member = open_stopped(config)?;
     let mut store = member.verify()?;
-    let hash = store.view.hash_kv()?.map_err(|error| failure(format!("cannot hash the store: {error:?}")))?.hash;
+    let hash = store.view.hash_kv()?.map_err(|_| failure("cannot hash the store: its last revision is unavailable"))?.hash;
     let is_unchanged = converted.map(|revision| has_writes_after(&mut store, revision)).transpose()? == Some(false);
     let last = store.view.applied;
     Ok(LogEnd { term: last.term.0, index: last.index.0, contents: Some((store.stats.current, hash)), is_unchanged })
