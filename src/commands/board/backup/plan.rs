@@ -7,11 +7,8 @@ use bramble_core::backup::Destination;
 use bramble_core::pending_file::parent;
 
 use crate::board::machine::mounts::{Mount, Mounts};
-use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, MOUNT_PARENTS};
 use crate::terminal::{Result, failure};
-
-/// Where disks are mounted. The unit lets the service write below them.
-pub const MOUNT_PARENTS: [&str; 2] = ["/mnt", "/media"];
 
 /// The results of the command's inspection.
 pub struct BackupFacts {

@@ -1,28 +1,21 @@
 //! Continues the backups of a lost card on its successor.
 
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
-use std::time::Duration;
-use std::{fs, thread};
 
-use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY};
+use bramble_core::backup::{BackupFile, Destination};
 use bramble_core::escape::shell_word;
 
 use super::change::Change;
-use super::plan::MOUNT_PARENTS;
 use super::settings;
 use crate::board::description::BackupTarget;
 use crate::board::machine::access::check_can_enter;
-use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::disks;
+use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::Service;
 use crate::board::machine::service::encryption::Encryption;
 use crate::terminal::{CommandError, Plan, Result, failure};
 
-/// How long the search waits for a mount, which may be a dead share or a sleeping disk.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
-/// The most entries at the top of a mount that are searched.
-const MAX_ENTRIES: usize = 200;
 const HOW_TO_SET_UP: &str = "So that they outlive the card, name a mounted disk or a bucket, as in: sudo bramble backup /mnt/usb";
 
 /// The effect of a restore on the scheduled backups.
@@ -161,41 +154,11 @@ fn resume_found(service: &Service, member: &str, encryption: &Encryption) -> Res
 
 /// The newest backup of one of `members` on the mounted disks, with its directory.
 fn find_on_disks(members: &[String]) -> Result<Option<(PathBuf, BackupFile)>> {
-    let found = search(Mounts::current()?).into_iter().filter(|(_, backup)| members.iter().any(|member| backup.is_of(member)));
-    Ok(found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence)))
+    disks::newest_backup(|backup| members.iter().any(|member| backup.is_of(member)))
 }
 
 fn report_not_resumed(why: Option<CommandError>) {
     let why = why.map(|why| format!(": {why}")).unwrap_or_default();
     println_escaped!("Backups stay on this card{why}.");
     println_lossy!("{HOW_TO_SET_UP}");
-}
-
-/// The backups near the top of each disk and share, with their directories.
-fn search(mounts: Mounts) -> Vec<(PathBuf, BackupFile)> {
-    let is_disk = |mount: &Mount| {
-        let is_storage = mount.source.starts_with("/dev/") || mount.is_remote();
-        // Pods can write to their volumes, which are mounted below /var/lib.
-        let is_system =
-            mount.point.parent().is_none() || ["/var/lib", "/proc", "/run"].iter().any(|dir| mount.point.starts_with(dir));
-        is_storage && !is_system || MOUNT_PARENTS.iter().any(|parent| mount.point.starts_with(parent))
-    };
-    let (sender, results) = mpsc::channel();
-    for mount in mounts.0.into_iter().filter(is_disk) {
-        let sender = sender.clone();
-        // A mount that gets no thread, or answers too late, counts as having no backups.
-        _ = thread::Builder::new().spawn(move || _ = sender.send(search_below(&mount.point)));
-    }
-    drop(sender);
-    std::iter::from_fn(|| results.recv_timeout(SEARCH_TIMEOUT).ok()).flatten().collect()
-}
-
-fn search_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
-    let entries = fs::read_dir(top).into_iter().flatten().flatten().take(MAX_ENTRIES).map(|entry| entry.path());
-    let mut found = Vec::new();
-    for dir in entries.chain([top.to_owned()]).flat_map(|dir| [dir.join(SUBDIRECTORY), dir]) {
-        let backups = Destination::Directory(dir.clone()).backups().unwrap_or_default();
-        found.extend(backups.into_iter().map(|backup| (dir.clone(), backup)));
-    }
-    found
 }

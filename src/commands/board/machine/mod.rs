@@ -10,6 +10,7 @@
 //! ```
 
 pub mod access;
+pub mod disks;
 pub mod folder;
 pub mod mounts;
 pub mod paths;

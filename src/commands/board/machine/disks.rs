@@ -1,0 +1,52 @@
+//! Finds backups on the mounted disks and shares.
+
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, thread};
+
+use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY};
+
+use super::mounts::{Mount, Mounts};
+use super::paths::MOUNT_PARENTS;
+use crate::terminal::Result;
+
+/// How long the search waits for a mount, which may be a dead share or a sleeping disk.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// The most entries at the top of a mount that are searched.
+const MAX_ENTRIES: usize = 200;
+
+/// The newest of the wanted backups, with its directory.
+pub fn newest_backup(is_wanted: impl Fn(&BackupFile) -> bool) -> Result<Option<(PathBuf, BackupFile)>> {
+    let found = search(Mounts::current()?).into_iter().filter(|(_, backup)| is_wanted(backup));
+    Ok(found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence)))
+}
+
+/// The backups near the top of each disk and share, with their directories.
+fn search(mounts: Mounts) -> Vec<(PathBuf, BackupFile)> {
+    let is_disk = |mount: &Mount| {
+        let is_storage = mount.source.starts_with("/dev/") || mount.is_remote();
+        // Pods can write to their volumes, which are mounted below /var/lib.
+        let is_system =
+            mount.point.parent().is_none() || ["/var/lib", "/proc", "/run"].iter().any(|dir| mount.point.starts_with(dir));
+        is_storage && !is_system || MOUNT_PARENTS.iter().any(|parent| mount.point.starts_with(parent))
+    };
+    let (sender, results) = mpsc::channel();
+    for mount in mounts.0.into_iter().filter(is_disk) {
+        let sender = sender.clone();
+        // A mount that gets no thread, or answers too late, counts as having no backups.
+        _ = thread::Builder::new().spawn(move || _ = sender.send(search_below(&mount.point)));
+    }
+    drop(sender);
+    std::iter::from_fn(|| results.recv_timeout(SEARCH_TIMEOUT).ok()).flatten().collect()
+}
+
+fn search_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
+    let entries = fs::read_dir(top).into_iter().flatten().flatten().take(MAX_ENTRIES).map(|entry| entry.path());
+    let mut found = Vec::new();
+    for dir in entries.chain([top.to_owned()]).flat_map(|dir| [dir.join(SUBDIRECTORY), dir]) {
+        let backups = Destination::Directory(dir.clone()).backups().unwrap_or_default();
+        found.extend(backups.into_iter().map(|backup| (dir.clone(), backup)));
+    }
+    found
+}
