@@ -101,11 +101,13 @@ fn system_own_settings_return_unchanged_and_private() {
     site.ok(&format!(
         "echo bind-address: 100.64.0.7 >{CONFIG}; cp {CONFIG} original; chmod 700 /etc/rancher/k3s; mkdir {SERVER}/manifests
         touch {SERVER}/manifests/local-storage.yaml.skip {SERVER}/manifests/own.yaml {SERVER}/manifests/coredns.yaml
+        touch {SERVER}/manifests/gateway-api-crd.yaml; install -D /dev/null {SERVER}/../agent/etc/containerd/config-v3.toml.d/gpu.toml
         ./k3s install --agent-token=hush; bramble backup /mnt/usb"
     ));
     wipe_card(&site, 1);
     let restored = site.ok("bramble restore /mnt/usb --yes");
-    assert!(restored.contains("own.yaml") && !restored.contains("coredns"), "{restored}");
+    let is_named = ["own.yaml", "gpu.toml", "coredns", "gateway"].map(|name| restored.contains(name));
+    assert_eq!(is_named, [true, true, false, false], "{restored}");
     for output in [restored, site.run("bramble k3s status").text(), site.ok("bramble k3s switch --yes")] {
         assert!(output.contains("The address 100.64.0.7") && !output.contains("hush"), "{output}");
         let word = output.split_once("--agent-token=").unwrap().1.lines().next().unwrap();

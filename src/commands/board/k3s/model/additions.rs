@@ -15,7 +15,7 @@ pub const SKIP_SUFFIX: &str = ".skip";
 pub const MAX_MARKERS: usize = 256;
 
 /// The manifests and the kubelet's drop-ins that k3s writes at each start.
-const GENERATED: &str = "ccm.yaml coredns.yaml local-storage.yaml metrics-server rolebindings.yaml runtimes.yaml traefik.yaml \
+const GENERATED: &str = "ccm.yaml coredns.yaml gateway-api-crd.yaml local-storage.yaml metrics-server rolebindings.yaml runtimes.yaml traefik.yaml \
     00-k3s-defaults.conf 10-cli-config.conf 20-cli-config-dir";
 
 /// The markers in [`MANIFESTS`] and its subdirectories, relative to it. Without one, k3s would overwrite the owner's version of a
@@ -27,11 +27,17 @@ pub fn skip_markers(server_dir: &Path) -> Vec<String> {
     names.filter(|name| name.ends_with(SKIP_SUFFIX)).take(MAX_MARKERS).collect()
 }
 
-/// The additions that backups do not carry: drop-ins of the unit and the kubelet, containerd's templates, and manifests.
+/// The additions that backups do not carry: drop-ins of the unit, the kubelet and containerd, containerd's templates, and manifests.
 pub fn left_out(server_dir: &Path) -> Vec<PathBuf> {
     let agent = server_dir.with_file_name("agent").join("etc");
-    let mut paths = entries(&agent.join("containerd"));
-    paths.retain(|path| path.extension().is_some_and(|extension| extension == "tmpl"));
+    let mut paths = Vec::new();
+    for path in entries(&agent.join("containerd")) {
+        match path.to_string_lossy() {
+            name if name.ends_with(".tmpl") => paths.push(path.clone()),
+            name if name.ends_with(".toml.d") => paths.extend(entries(&path)),
+            _ => {}
+        }
+    }
     for dir in [parent(Path::new(K3S_DROP_IN)), &agent.join("kubelet.conf.d"), &server_dir.join(MANIFESTS)] {
         paths.extend(entries(dir));
     }
