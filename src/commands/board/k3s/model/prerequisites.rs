@@ -14,8 +14,8 @@ use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::remote::membership::is_local;
 
-/// The kernel's command line on Raspberry Pi OS, since and before Bookworm.
-const CMDLINE_FILES: [&str; 2] = ["/boot/firmware/cmdline.txt", "/boot/cmdline.txt"];
+/// The kernel's command line since Ubuntu 25.10, and on Raspberry Pi OS since and before Bookworm.
+const CMDLINE_FILES: [&str; 3] = ["/boot/firmware/current/cmdline.txt", "/boot/firmware/cmdline.txt", "/boot/cmdline.txt"];
 const MEMORY_CGROUP: &str = "cgroup_memory=1 cgroup_enable=memory";
 
 /// The lines of the list, or none. The configuration files are the card's, which the owner may have corrected since the restore.
@@ -86,7 +86,8 @@ fn memory_cgroup() -> Option<String> {
         return None;
     }
     let step = match CMDLINE_FILES.into_iter().find_map(|path| Some((path, read(path)?))) {
-        Some((_, cmdline)) if cmdline.contains(MEMORY_CGROUP) => "Run: sudo reboot".to_owned(),
+        // The firmware reads only the first line.
+        Some((_, cmdline)) if cmdline.lines().take(1).any(|line| line.contains(MEMORY_CGROUP)) => "Run: sudo reboot".to_owned(),
         Some((path, _)) => format!("Run: sudo sed -i '1s/$/ {MEMORY_CGROUP}/' {path} && sudo reboot"),
         None => format!("Add {MEMORY_CGROUP} to the kernel's command line, and reboot."),
     };
