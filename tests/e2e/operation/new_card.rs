@@ -129,3 +129,23 @@ fn system_missing_data_dir_is_named_and_not_created() {
     site.ok(output.split_once("is lost, run: ").unwrap().1.lines().next().unwrap());
     site.prints("bramble k3s switch --yes", &["already set to use Bramble"]);
 }
+
+#[test]
+fn system_linked_disk_is_named_before_the_question_and_its_link_is_printed() {
+    for link in ["/var/lib/rancher/k3s/storage", "/var/lib/rancher"] {
+        let Some(site) = Start::Switched.boot() else { return };
+        site.ok("install -D /dev/null /var/lib/rancher/k3s/storage/photo");
+        site.ok(&format!(
+            "mv {link} /mnt/ssd/data; ln -s /mnt/ssd/data {link}; bramble backup /mnt/usb; rm {link}; mkdir -p {link}"
+        ));
+        wipe_card(&site, 1);
+        site.ok("mkdir /mnt/away; mount --bind /mnt/ssd /mnt/away; umount /mnt/ssd");
+        site.prints("bramble restore /mnt/usb --dry-run", &["no disk is mounted at /mnt/ssd"]);
+        let output = site.ok("bramble restore /mnt/usb --yes");
+        let line = output.split_once("is lost. Run: ").unwrap().1.lines().next().unwrap();
+        assert_ne!(site.run(line).code, Some(0));
+        site.ok(&format!("mount --bind /mnt/away /mnt/ssd; {line}"));
+        site.ok(&format!("test -e {SERVER}/token; test -e {SERVER}/../storage/photo"));
+        assert!(!site.run("bramble k3s status").text().contains("/mnt/ssd"));
+    }
+}

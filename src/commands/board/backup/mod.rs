@@ -46,7 +46,7 @@ pub use carried::{follow_change, refresh_or_warn};
 pub use change::warn_of_shared_device;
 pub use discard::move_backups_aside;
 pub use last::save_stopped;
-pub use resume::{Resumption, resume_on_new_card};
+pub use resume::{Place, Resumption, resume_on_new_card};
 
 /// The arguments of the command.
 pub struct BackupArgs {
@@ -165,7 +165,7 @@ pub fn back_up_now(service: &Service) -> Result<()> {
 /// Only the owner can tell a new disk from a wrong one, so the backups' directory is never created without a request.
 fn advise_on_new_disk(error: CommandError, service: &Service) -> CommandError {
     match (installed_destination(service), Mounts::current()) {
-        (Some(Destination::Directory(dir)), Ok(mounts)) if mounts.holding(&dir).is_some() && !dir.exists() => {
+        (Some(Destination::Directory(dir)), Ok(mounts)) if mounts.disk_holding(&dir).is_some() && !dir.exists() => {
             let place = shell_word(if dir.ends_with(SUBDIRECTORY) { parent(&dir) } else { &dir });
             error.remedy(format!("A disk is mounted there. If it is a new one for the backups, run: sudo bramble backup {place}"))
         }

@@ -18,6 +18,48 @@ use crate::terminal::{CommandError, Plan, Result, failure};
 
 const HOW_TO_SET_UP: &str = "So that they outlive the card, name a mounted disk or a bucket, as in: sudo bramble backup /mnt/usb";
 
+/// The place of the backups of a board that has joined a cluster.
+pub enum Place {
+    /// The operator has chosen this destination on the board, or turned backups off.
+    Settled(Option<Destination>),
+    Found {
+        destination: Destination,
+        /// Whether the newest backup of this board there is known to be encrypted.
+        is_encrypted: bool,
+    },
+    /// Another board's backups go to this directory, and this board has no disk there.
+    Unmounted(PathBuf),
+    Unknown,
+}
+
+impl Place {
+    /// Prefers the bucket of a `peer`, then a disk with backups under this board's names, `members`, and then the peer's directory.
+    pub fn find(service: &Service, members: &[String], peer: Option<Destination>) -> Result<Place> {
+        if !service.has_default_backups() && !settings::is_first_trial() {
+            return Ok(Place::Settled(service.config.backups.as_ref().map(Destination::of)));
+        }
+        Ok(match (peer, find_on_disks(members)?) {
+            (Some(destination @ Destination::Bucket(_)), _) => Place::Found { destination, is_encrypted: false },
+            (_, Some((dir, backup))) => {
+                Place::Found { destination: Destination::Directory(dir), is_encrypted: backup.is_encrypted }
+            }
+            (Some(Destination::Directory(dir)), None) if Mounts::current()?.disk_holding(&dir).is_none() => Place::Unmounted(dir),
+            (Some(destination), None) => Place::Found { destination, is_encrypted: false },
+            (None, None) => Place::Unknown,
+        })
+    }
+
+    /// The destination that may have the board's earlier backups. The error is a clause with its remedy.
+    pub fn destination(&self) -> Result<Option<&Destination>, String> {
+        match self {
+            Place::Settled(destination) => Ok(destination.as_ref()),
+            Place::Found { destination, .. } => Ok(Some(destination)),
+            Place::Unmounted(dir) => Err(format!("no disk is mounted for {}. Mount its backup disk", dir.display())),
+            Place::Unknown => Ok(None),
+        }
+    }
+}
+
 /// The effect of a restore on the scheduled backups.
 pub enum Resumption {
     /// The operator has already chosen a destination, or turned backups off.
@@ -65,40 +107,25 @@ impl Resumption {
         }
     }
 
-    /// Plans the backups of a board that has joined a cluster. It prefers the bucket of a `peer`, then a disk with backups
-    /// under this board's names, `members`, and then the peer's directory, if this board has a disk or a share mounted there.
-    pub fn like_peer(
-        service: &Service,
-        members: Vec<String>,
-        peer: Option<Destination>,
-        encryption: &Encryption,
-    ) -> Result<Resumption> {
-        if !service.has_default_backups() && !settings::is_first_trial() {
-            return Ok(Resumption::Settled);
-        }
-        let refused = |why: String| Ok(Resumption::Impossible(Some(failure(why))));
-        let destination = match (peer, find_on_disks(&members)?) {
-            (Some(bucket @ Destination::Bucket(_)), _) => bucket,
-            (_, Some((dir, backup))) if backup.is_encrypted && *encryption == Encryption::Off => {
-                return refused(format!("those in {} were encrypted, so they need --recipient", dir.display()));
+    /// Plans the backups of a board that has joined a cluster. `members` are the names that it has had.
+    pub fn at(place: Place, service: &Service, members: Vec<String>, encryption: &Encryption) -> Resumption {
+        let refused = |why: String| Resumption::Impossible(Some(failure(why)));
+        let destination = match place {
+            Place::Settled(_) => return Resumption::Settled,
+            Place::Found { destination, is_encrypted: true } if *encryption == Encryption::Off => {
+                return refused(format!("those in {destination} were encrypted, so they need --recipient"));
             }
-            (_, Some((dir, _))) => Destination::Directory(dir),
-            (Some(Destination::Directory(dir)), None) if Mounts::current()?.holding(&dir).is_none() => {
+            Place::Found { destination, .. } => destination,
+            Place::Unmounted(dir) => {
                 return refused(format!("the other board's go to {}, where this one has no disk", dir.display()));
             }
-            (Some(directory), None) => directory,
-            (None, None) if members.len() > 1 => return refused(format!("no mounted disk has backups of {}", members[0])),
-            (None, None) => return Ok(Resumption::Settled),
+            Place::Unknown if members.len() > 1 => return refused(format!("no mounted disk has backups of {}", members[0])),
+            Place::Unknown => return Resumption::Settled,
         };
-        Ok(match encryption.recipients().and_then(|recipients| Change::to(service, destination, recipients, members)) {
+        match encryption.recipients().and_then(|recipients| Change::to(service, destination, recipients, members)) {
             Ok(change) => Resumption::Possible(Box::new(change)),
             Err(error) => Resumption::Impossible(Some(error)),
-        })
-    }
-
-    /// The destination that [`Resumption::apply`] would set.
-    pub fn destination(&self) -> Option<&Destination> {
-        if let Resumption::Possible(change) = self { change.destination.as_ref() } else { None }
+        }
     }
 
     /// Says what [`Resumption::apply`] would do.

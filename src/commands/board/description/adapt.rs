@@ -36,10 +36,14 @@ pub struct Description {
     pub service: ServiceRecord,
     /// The encryption of the store's backups.
     pub encryption: Encryption,
+    /// That of this board's last backup, if the description has its own settings back.
+    pub own_encryption: Encryption,
     /// Whether any node password among the files is known to be this node's.
     pub is_same_node: bool,
     /// The names of the settings that the adaptation has removed.
     pub left_out: BTreeSet<String>,
+    /// The reason why it has the settings of another board, although this board's own may exist.
+    pub unreadable_settings: Option<String>,
     /// Clauses for the plan that puts the settings back.
     pub warnings: Vec<String>,
 }
@@ -102,6 +106,7 @@ impl Description {
             record.server_dir = DEFAULT_SERVER_DIR.into();
             record.host_name = None;
             record.mounts.clear();
+            record.links.clear();
         }
         Ok(self)
     }
@@ -124,7 +129,7 @@ impl Description {
         own.service.variables.extend(self.service.variables.into_iter().filter(|(name, _)| name != MEMORY_LIMIT));
         own.service.boards = self.service.boards;
         own.service.backups = self.service.backups;
-        Description { encryption: self.encryption, is_same_node: true, ..own }
+        Description { encryption: self.encryption, own_encryption: own.encryption.clone(), is_same_node: true, ..own }
     }
 
     /// The names of the shared settings, and of the files that they name, in which `other` differs.

@@ -174,7 +174,8 @@ impl Files {
             self.closes_config_dir = record.is_config_private;
         }
         if needs_settings {
-            self.notes.extend(description.warnings.iter().map(|clause| format!("Warning: {clause}.")));
+            let clauses = description.warnings.iter().cloned().chain(description.missing_inputs());
+            self.notes.extend(clauses.map(|clause| format!("Warning: {clause}.")));
         }
         if needs_settings || description.file(NODE_PASSWORD).is_some_and(|file| !is_in_place(file)) {
             self.keep_node_name(k3s, description)?;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::folder;
+use super::paths::MOUNT_PARENTS;
 use crate::terminal::Result;
 
 /// One line of fstab(5), whose format the kernel's list shares.
@@ -55,6 +56,11 @@ impl Mounts {
     /// The mount that holds `path`. `None` stands for the root file system.
     pub fn holding(&self, path: &Path) -> Option<&Mount> {
         self.above(path).max_by_key(|mount| mount.point.components().count())
+    }
+
+    /// The same, except for the tmpfs in which some systems create their mount points.
+    pub fn disk_holding(&self, path: &Path) -> Option<&Mount> {
+        self.holding(path).filter(|mount| mount.kind != "tmpfs" || MOUNT_PARENTS.iter().all(|dir| mount.point != Path::new(dir)))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::board::machine::service::encryption::Encryption;
 pub fn of_backup(carried: &[Attachment], is_encrypted: bool, identities: &Identities) -> Encryption {
     let recorded = ServiceRecord::find(carried).backups.recipients;
     let known = Vec::from_iter(identities.recipients().iter().map(Recipient::to_string));
-    if !is_encrypted || recorded.split(',').any(|key| known.iter().any(|own| own == key)) {
+    if !is_encrypted || Encryption::of(&recorded).is_opened_by(identities) {
         return Encryption::of(&recorded);
     }
     Encryption::of(&known.join(",")).max(Encryption::UnknownRecipients)

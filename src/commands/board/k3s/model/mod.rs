@@ -42,6 +42,7 @@ pub mod record;
 pub mod report;
 pub mod snapshots;
 pub mod state;
+pub mod storage;
 pub mod token;
 
 pub use config::{Origin, Settings};

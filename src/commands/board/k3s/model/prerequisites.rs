@@ -60,6 +60,16 @@ fn interface(settings: &Settings) -> Option<String> {
 fn disks(record: &K3sRecord, settings: &Settings) -> Vec<String> {
     let item = |point: &PathBuf| format!("The disk at {}, which held k3s's data or volumes. Mount it.", point.display());
     let mut items = Vec::from_iter(unmounted(record).into_iter().map(item));
+    for (link, target) in missing_links(record) {
+        let name = shell_word(link);
+        // A restore may have created the directory, for k3s's token. The linked one has that too.
+        let make_room = match link.symlink_metadata() {
+            Ok(_) => format!("sudo mv -T --backup=numbered {name} {}", shell_word(&link.with_added_extension("unlinked"))),
+            Err(_) => format!("sudo mkdir -p {}", shell_word(parent(link))),
+        };
+        let target = shell_word(target);
+        items.push(format!("The link to {target}, unless its disk is lost. Run: sudo test -d {target} && {make_room} && sudo ln -sT {target} {name}"));
+    }
     let server_dir = settings.server_dir();
     if lacks_data_dir(&server_dir, Some(record)) {
         let dir = shell_word(parent(&server_dir));
@@ -70,7 +80,12 @@ fn disks(record: &K3sRecord, settings: &Settings) -> Vec<String> {
     items
 }
 
-fn unmounted(record: &K3sRecord) -> Vec<&PathBuf> {
+fn missing_links(record: &K3sRecord) -> impl Iterator<Item = (&PathBuf, &PathBuf)> {
+    record.links.iter().filter(|(link, _)| !link.is_symlink())
+}
+
+/// The recorded mount points at which nothing is mounted.
+pub fn unmounted(record: &K3sRecord) -> Vec<&PathBuf> {
     let Ok(current) = Mounts::current() else { return Vec::new() };
     record.mounts.iter().filter(|point| current.0.iter().all(|mount| mount.point != **point)).collect()
 }

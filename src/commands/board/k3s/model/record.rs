@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::config::Settings;
 use super::files::{CONFIG_DIR, is_private_dir};
 use super::installation::{Installation, host_name};
-use super::{additions, drop_in};
-use crate::board::machine::mounts::Mounts;
+use super::{additions, drop_in, storage};
 use crate::board::machine::service::Service;
 use crate::board::machine::service::tuning::Tuning;
 use crate::terminal::{Result, failure};
@@ -48,6 +47,9 @@ pub struct K3sRecord {
     /// Whether other users cannot enter `/etc/rancher/k3s`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_config_private: bool,
+    /// The symbolic links that lead to k3s's data and volumes, with their targets. Releases before 0.8.0 neither write nor read it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub links: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl K3sRecord {
@@ -73,7 +75,8 @@ impl K3sRecord {
             tuning: Tuning { tls: service.tuning.tls || service.boards.is_some(), ..service.tuning.clone() },
             host_name: Some(host_name()),
             skip_markers: additions::skip_markers(&k3s.settings.server_dir()),
-            mounts: data_mounts(&k3s.settings),
+            mounts: storage::mounts(&k3s.settings),
+            links: storage::links(&k3s.settings),
             is_config_private: is_private_dir(Path::new(CONFIG_DIR)),
             left_out: others
                 .into_iter()
@@ -99,15 +102,6 @@ impl K3sRecord {
         let json = serde_json::to_vec(self).map_err(|error| failure(format!("cannot record k3s's settings: {error}")))?;
         Ok(Attachment::new(Path::new(PATH), 0o600, json)?)
     }
-}
-
-fn data_mounts(settings: &Settings) -> BTreeSet<PathBuf> {
-    let Ok(mounts) = Mounts::current() else { return BTreeSet::new() };
-    let server_dir = settings.server_dir();
-    let volumes = settings
-        .get("default-local-storage-path")
-        .map_or(server_dir.with_file_name("storage"), |path| path.value.as_str().into());
-    [server_dir, volumes].iter().filter_map(|dir| Some(mounts.holding(dir)?.point.clone())).collect()
 }
 
 /// Whether k3s's installer writes this variable to the unit's file, and the record needs it.
@@ -145,6 +139,8 @@ mod tests {
         assert_eq!(parse(&extended).unwrap().to_file().unwrap().contents(), extended.as_bytes());
         let latest = extended.replace("]}", r#"],"skip_markers":["a.yaml.skip"],"mounts":["/ssd"],"is_config_private":true}"#);
         assert_eq!(parse(&latest).unwrap().to_file().unwrap().contents(), latest.as_bytes());
+        let linked = latest.replace("true}", r#"true,"links":{"/var/lib/rancher":"/ssd/rancher"}}"#);
+        assert_eq!(parse(&linked).unwrap().to_file().unwrap().contents(), linked.as_bytes());
     }
 
     #[test]

@@ -1,19 +1,21 @@
 //! Shows the state of this board's k3s: to the server for its status page, and to the owner.
 
+use bramble_core::escape::shell_word;
 use bramble_core::ext::ConfigExt as _;
 use bramble_core::finding::Finding;
 use bramble_core::finding::Severity::Warning;
 use bramble_core::server::K3sReport;
 
-use super::facts::{K3sFacts, carried_files};
+use super::facts::{K3sFacts, StoreKind, carried_files};
 use super::handover::{Handover, UNFINISHED};
 use super::installation::{Installation, Role};
+use super::node::{self, NodeRole};
 use super::record::K3sRecord;
-use super::state::{self, CONTINUE, RESTART, SHOW_INSTALLER, SWITCH, State};
+use super::state::{self, CONTINUE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH, State};
 use super::token::Fit;
 use super::{coverage, installer, prerequisites};
 use crate::board::machine::service::Service;
-use crate::board::machine::{access, folder};
+use crate::board::machine::{access, disks, folder};
 use crate::terminal::{CommandError, Result, print_lines};
 
 /// The result of an inspection.
@@ -38,6 +40,12 @@ impl Assessment {
             && service.config.backups.is_some()
         {
             report.findings.extend(coverage::check(k3s, &service.config.dirs().carried_files()));
+        }
+        if let Ok((facts, _)) = &board {
+            report.findings.extend(withheld_settings(facts, &service));
+            if let Some(finding) = unrestored_backup(facts, &service) {
+                report.findings.insert(0, finding);
+            }
         }
         if let Ok(Some(record)) = Handover::read() {
             report.findings = vec![state::finding("switch-unfinished", UNFINISHED, &record.command_line())];
@@ -97,6 +105,32 @@ impl Assessment {
         !self.report.findings.is_empty()
             || self.facts.as_ref().is_some_and(|facts| !matches!(facts.role, Role::Absent | Role::Kubeadm))
     }
+}
+
+/// A server's new card that has joined its cluster, but has not got k3s's files.
+fn withheld_settings(facts: &K3sFacts, service: &Service) -> Option<Finding> {
+    let (_, board) = service.boards.as_ref()?;
+    let lacks_files = facts.role == Role::Absent && !facts.has_record && facts.tokens.file.is_none();
+    let was_server = || facts.store.bootstrap_key.is_some() && node::role(service, &board.name) == Some(NodeRole::Server);
+    let message = "This board was a k3s server, but its settings are not back, so do not install k3s yet. Delete its Node if it is to be \
+                   no server. Otherwise mount its backup disk, and run this where you keep the directory bramble-cluster, with \
+                   --identity FILE if the backups are encrypted.";
+    (lacks_files && was_server())
+        .then(|| state::finding("k3s-datastore", message, &format!("bramble cluster replace {} --ssh", board.name)))
+}
+
+/// A new card that has the disk with its predecessor's backups.
+fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
+    if !(facts.is_serving && facts.store.kind == StoreKind::Empty && service.has_default_backups()) {
+        return None;
+    }
+    let (dir, backup) = disks::newest_backup(|_| true).ok()??;
+    let message = format!(
+        "The store is empty, but a disk has backups of {}. If this is a single board's new card, restore them. In a cluster, run \
+         `bramble cluster replace` instead.",
+        backup.member
+    );
+    Some(state::finding(K3sReport::ADVICE, message, &format!("{RESTORE} {}", shell_word(&dir))))
 }
 
 /// Gives the server a new report, and returns it. A failure leaves the server without one.

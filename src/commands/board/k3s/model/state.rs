@@ -213,7 +213,8 @@ fn second_server(facts: &K3sFacts) -> Option<Finding> {
 
 fn activity(facts: &K3sFacts) -> Option<Finding> {
     match facts.role {
-        Role::Absent if is_expected(facts) => Some(not_installed()),
+        // k3s's uninstaller removes the settings, so a member that has ended its time as a server has none.
+        Role::Absent if is_expected(facts) || facts.has_record && facts.has_server_settings => Some(not_installed()),
         Role::Server(Activity::Stopped) => Some(finding(K3sReport::ADVICE, "k3s is stopped.", RESTART)),
         Role::Server(Activity::Failing) => {
             let message = format!("k3s does not become ready. If it calls files newer than the datastore, run `{CONTINUE}`.");

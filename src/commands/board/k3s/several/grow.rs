@@ -59,7 +59,7 @@ pub fn invite(command: &Command, boards: &[Surveyed], terms: &Terms, ssh: &Ssh) 
     }
     Err(failure(withheld.join("; "))
         .outcome("The member runs, but do not install k3s there yet")
-        .remedy("Correct that, and run this command again. To go on with only the other servers' shared settings, add --yes"))
+        .remedy("Correct that, and run this command again. To go on without it, add --yes"))
 }
 
 fn can_invite(command: &Command, found: &Surveyed) -> bool {

@@ -9,7 +9,7 @@ use bramble_core::error::Fault;
 use bramble_core::ext::ConfigExt as _;
 use serde::{Deserialize, Serialize};
 
-use crate::board::backup::{Resumption, installed_destination};
+use crate::board::backup::{Place, Resumption, installed_destination};
 use crate::board::cluster::pki::roster::Board;
 use crate::board::description::{Description, Earlier, Files, Incoming, KUBEADM_PKI, ServiceRecord, capture, is_restart_due};
 use crate::board::k3s::model::facts::ask_for_bootstrap;
@@ -19,7 +19,7 @@ use crate::board::k3s::model::{
     Datastore, Fit, Installation, K3sFacts, K3sRecord, Role, Tokens, carried_files, installer, prerequisites, report,
 };
 use crate::board::machine::folder;
-use crate::board::machine::service::encryption::Encryption;
+use crate::board::machine::service::encryption::{Encryption, Inheritance};
 use crate::board::machine::service::{Restart, Service};
 use crate::board::operation::Operation;
 use crate::terminal::{Plan, Result, failure, warn};
@@ -117,40 +117,31 @@ pub fn accept(invitation: &Invitation, terms: &Terms, operation: &Operation) -> 
     let (_, board) = service.boards.as_ref().ok_or_else(|| failure("this board has not joined the cluster"))?;
     let scratch = tempfile::tempdir_in("/run").map_err(|error| Fault::io("create a directory in", Path::new("/run"), &error))?;
     let shared = invitation.destination.as_ref();
-    let names = board.replaces.iter().chain([&board.name]).cloned().collect();
+    let names = Vec::from_iter(board.replaces.iter().chain([&board.name]).cloned());
     let destination = shared.map(|shared| shared.open(scratch.path())).transpose()?;
     let encoded = BASE64_STANDARD.decode(&invitation.description).map_err(|_| failure("the invitation is damaged"))?;
     let peer = Description::of(&Attachments::decode(&encoded)?);
-    // With authentication, the other members' status pages may hide the recipients.
-    let encryption = match service.encryption() {
-        known @ Encryption::To(_) => known,
-        other => other.max(peer.encryption.clone()).max(Encryption::of(shared.map_or("", |shared| &shared.recipients))),
-    };
-    let resumption = Resumption::like_peer(service, names, destination, &encryption)?;
+    let place = Place::find(service, &names, destination)?;
     let identities = &Identities::parse(&terms.identities).unwrap_or_default();
     let ledger = &Ledger::load(&service.config.dirs().member);
-    let own = match &resumption.destination().cloned().or(installed_destination(service)) {
-        Some(destination) => Earlier { destination, identities, ledger }.find(&board.name, &peer),
-        None => Ok(None),
-    };
-    let mut description = peer.for_other_board(own.clone().unwrap_or_default())?.for_this_card()?;
+    let earlier = place.destination().map(|found| found.map(|destination| Earlier { destination, identities, ledger }));
     let former_role = node::role(service, &board.name);
+    let has_history = former_role.is_some() || !board.replaces.is_empty();
+    let mut description = peer.for_board(&board.name, earlier, has_history)?.for_this_card()?;
     if let (Some(record), Some(_)) = (&mut description.k3s, former_role) {
         record.host_name.get_or_insert_with(|| board.name.clone());
     }
-    let mut obstacle = None;
-    match own {
-        Err(why) if terms.accepts_loss => description.warnings.push(why),
-        Err(why) => obstacle = Some(why),
-        Ok(None) if former_role.is_some() || !board.replaces.is_empty() => {
-            description
-                .warnings
-                .push("no backup with this board's own settings, such as its node-name and taints, was found".into());
-        }
-        Ok(_) => {}
-    }
-    let accepted = apply(&description, obstacle, former_role, service, board, operation)?;
+    description.encryption = choose_encryption(service, &description, shared, identities)?;
+    let service = &Service::inspect()?;
+    let resumption = Resumption::at(place, service, names, &description.encryption);
+    let missing = description.missing_inputs();
+    let obstacle = if terms.accepts_loss || missing.is_empty() { None } else { Some(missing.join("; ")) };
+    let mut accepted = apply(&description, obstacle, former_role, service, board, operation)?;
     resumption.apply(&Service::inspect()?);
+    // The volumes' repository is beside the backups.
+    if let Accepted::Server(instructions) = &mut accepted {
+        instructions.prerequisites = prerequisites::missing(description.k3s.as_ref());
+    }
     let changed = Service::inspect()?;
     if is_restart_due(&changed)?
         && let Err(error) = changed.restart(Restart::IfSpare)
@@ -158,6 +149,37 @@ pub fn accept(invitation: &Invitation, terms: &Terms, operation: &Operation) -> 
         println_escaped!("Warning: the service's new settings are not in force yet: {error}.");
     }
     Ok(accepted)
+}
+
+/// The encryption for this board's backups. Until the owner has chosen a destination here, its recipients are only inherited, so
+/// they yield to a key that the owner has shown.
+fn choose_encryption(
+    service: &Service,
+    description: &Description,
+    shared: Option<&SharedDestination>,
+    identities: &Identities,
+) -> Result<Encryption> {
+    let own = Encryption::of(service.recipients());
+    if own != Encryption::Off && !service.has_default_backups() {
+        return Ok(own);
+    }
+    // With authentication, the other members' status pages may hide the recipients.
+    let mut known =
+        vec![own.clone(), description.encryption.clone(), Encryption::of(shared.map_or("", |shared| &shared.recipients))];
+    known.extend(service.encryption_of_others().into_iter().filter_map(|(_, found)| found));
+    let opened = known.iter().chain([&description.own_encryption]).find(|encryption| encryption.is_opened_by(identities));
+    let chosen = match (opened, &own) {
+        (Some(opened), _) if known.iter().any(|other| *other != Encryption::Off) => opened.clone(),
+        (_, Encryption::Off) => Encryption::agreed(known),
+        _ => own.clone(),
+    };
+    if let (Encryption::To(_), Encryption::To(recipients)) = (&own, &chosen)
+        && own != chosen
+    {
+        println_escaped!("Backups are encrypted for {recipients} instead, which your --identity opens.");
+        Inheritance::of(service, recipients)?.write()?;
+    }
+    Ok(chosen)
 }
 
 /// Writes the files and the settings. An `obstacle` withholds k3s's, because a later run would not replace them.
@@ -196,17 +218,17 @@ fn apply(
     if describes_server && was_installed_first {
         // `k3s switch --continue` takes the files from there.
         files.update_carried(service)?;
-        warn(&description.warnings);
+        warn(&[description.warnings.clone(), description.missing_inputs()].concat());
         report::print_problem();
     }
     let (true, Some(record)) = (becomes_server, &description.k3s) else { return Ok(Accepted::Member) };
     point_at_cluster(former_role.is_some() || description.is_same_node || !board.replaces.is_empty())?;
     let needs_sync = !Installation::read()?.drop_in.has_server_settings();
-    Ok(Accepted::Server(Instructions {
-        prerequisites: prerequisites::missing(Some(record)),
-        line: installer::line(record),
-        needs_sync,
-    }))
+    if former_role == Some(NodeRole::Server) || description.is_same_node {
+        // With the record, the status lists the remaining steps until k3s is installed.
+        files.update_carried(service)?;
+    }
+    Ok(Accepted::Server(Instructions { prerequisites: Vec::new(), line: installer::line(record), needs_sync }))
 }
 
 /// Whether the board has neither Kubernetes nor the files of another cluster. It warns of the latter.

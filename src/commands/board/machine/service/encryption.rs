@@ -1,8 +1,10 @@
 //! The encryption of the store's backups. Each board has a copy of the recipients, and one without them takes those of its store:
 //! from the other members, or from the backup that it restores.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use bramble_core::backup::Identities;
 use bramble_core::config::server_config::server_config;
 use serde::Deserialize;
 
@@ -15,7 +17,7 @@ use crate::terminal::{Plan, Result, failure};
 /// The variable with the public keys, which commas separate.
 pub const RECIPIENTS: &str = "ETCD_BACKUP_RECIPIENT";
 
-/// Whether backups are encrypted. Where sources differ, the greatest value applies.
+/// Whether backups are encrypted. A greater variant tells more.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Encryption {
     #[default]
@@ -40,15 +42,31 @@ impl Encryption {
         if recipients.is_empty() { Encryption::Off } else { Encryption::To(recipients.to_owned()) }
     }
 
+    /// The encryption of a store whose members have these. If their keys differ, the owner may have replaced any of them.
+    pub fn agreed(members: impl IntoIterator<Item = Encryption>) -> Encryption {
+        let members = Vec::from_iter(members);
+        let sets = BTreeSet::from_iter(members.iter().map(Encryption::keys).filter(|keys| !keys.is_empty()));
+        if sets.len() > 1 { Encryption::UnknownRecipients } else { members.iter().max().cloned().unwrap_or_default() }
+    }
+
+    /// Whether one of the `identities` opens such backups.
+    pub fn is_opened_by(&self, identities: &Identities) -> bool {
+        identities.recipients().iter().any(|recipient| self.keys().contains(recipient.to_string().as_str()))
+    }
+
+    fn keys(&self) -> BTreeSet<&str> {
+        self.recipients().unwrap_or_default().split_terminator(',').map(str::trim).collect()
+    }
+
     /// The value of [`RECIPIENTS`] for further backups.
     pub fn recipients(&self) -> Result<&str> {
         match self {
             Encryption::Off => Ok(""),
             Encryption::To(recipients) => Ok(recipients),
-            Encryption::UnknownRecipients => {
-                Err(failure("this store's backups are encrypted, but their public keys are unknown here")
-                    .hint("give `sudo bramble backup` either --recipient or --no-encryption"))
-            }
+            Encryption::UnknownRecipients => Err(failure(
+                "this store's backups are encrypted, but their public keys are unknown here, or differ between the boards",
+            )
+            .hint("give `sudo bramble backup` either --recipient or --no-encryption")),
         }
     }
 
@@ -68,10 +86,10 @@ impl Service {
         self.variable(RECIPIENTS).unwrap_or_default()
     }
 
-    /// This board's encryption, or else that of another member.
+    /// This board's encryption, or else that of the other members.
     pub fn encryption(&self) -> Encryption {
         match Encryption::of(self.recipients()) {
-            Encryption::Off => self.encryption_of_others().into_iter().filter_map(|(_, found)| found).max().unwrap_or_default(),
+            Encryption::Off => Encryption::agreed(self.encryption_of_others().into_iter().filter_map(|(_, found)| found)),
             own => own,
         }
     }
@@ -98,12 +116,17 @@ pub enum Inheritance {
 impl Inheritance {
     /// Fails if the service could not start with `encryption`.
     pub fn plan(service: &Service, encryption: &Encryption) -> Result<Inheritance> {
-        let recipients = match encryption {
-            _ if !service.recipients().is_empty() => return Ok(Inheritance::Unchanged),
-            Encryption::To(recipients) => recipients.split_whitespace().collect::<String>(),
-            Encryption::UnknownRecipients if service.has_other_destination() => return Ok(Inheritance::Exposed),
-            Encryption::UnknownRecipients | Encryption::Off => return Ok(Inheritance::Unchanged),
-        };
+        match encryption {
+            _ if !service.recipients().is_empty() => Ok(Inheritance::Unchanged),
+            Encryption::To(recipients) => Inheritance::of(service, recipients),
+            Encryption::UnknownRecipients if service.has_other_destination() => Ok(Inheritance::Exposed),
+            Encryption::UnknownRecipients | Encryption::Off => Ok(Inheritance::Unchanged),
+        }
+    }
+
+    /// Gives the service these `recipients` instead of any others. Fails if it could not start with them.
+    pub fn of(service: &Service, recipients: &str) -> Result<Inheritance> {
+        let recipients = recipients.split_whitespace().collect::<String>();
         // The caller may be replacing other variables that are invalid.
         let is_related = |name: &str| ["ETCD_BACKUP_", "ETCD_RESTORE_", "AWS_"].iter().any(|start| name.starts_with(start));
         let mut variables = Vec::from_iter(service.environment.iter().filter(|(name, _)| is_related(name)).cloned());
@@ -154,6 +177,14 @@ impl Inheritance {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn different_keys_are_not_inherited() {
+        let agreed = |members: [&str; 3]| Encryption::agreed(members.map(Encryption::of));
+        assert_eq!(agreed(["", "", ""]), Encryption::Off);
+        assert_eq!(agreed(["a,b", "", "b,a"]), Encryption::of("b,a"));
+        assert_eq!(agreed(["a", "b", "b"]), Encryption::UnknownRecipients);
+    }
 
     #[test]
     fn hidden_recipients_are_not_taken_for_plain_backups() {
