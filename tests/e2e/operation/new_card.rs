@@ -149,3 +149,10 @@ fn system_linked_disk_is_named_before_the_question_and_its_link_is_printed() {
         assert!(!site.run("bramble k3s status").text().contains("/mnt/ssd"));
     }
 }
+
+#[test]
+fn system_other_version_of_k3s_is_named_before_the_question() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let file = site.ok("bramble backup /mnt/usb >/dev/null; ls /mnt/usb/bramble/*.gz | tail -n 1");
+    site.prints(&format!("sed -i s/v1.34.1/v1.35.0/ k3s; bramble restore --dry-run {file}"), &["from k3s v1.34.1", "stop k3s"]);
+}

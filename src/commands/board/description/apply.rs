@@ -104,6 +104,7 @@ impl Files {
         let lacks_token = own.fit(key_of(state.bootstrap), true) == Fit::Lost;
         let mut plan = Files { lacks_token, carried: files_to_carry(state)?, ..Files::default() };
         plan.encryption = Inheritance::plan(service, &state.description.encryption)?;
+        plan.notes.extend(other_installation(service, state.description));
         let has_same_token = own.file == Tokens::of_carried(&state.description.files).carried;
         let is_set_up = match state.description.k3s {
             Some(_) => service.tuning.is_present(),
@@ -119,6 +120,7 @@ impl Files {
     /// The plan that lets `k3s` start on the state, whatever datastore it has had.
     pub fn for_k3s(k3s: &Installation, service: &Service, state: Incoming<'_>) -> Result<Files> {
         let mut plan = Files { carried: files_to_carry(state)?, ..Files::default() };
+        plan.notes.extend(other_installation(service, state.description));
         plan.plan_k3s(k3s, service, state, false)?;
         Ok(plan)
     }
@@ -370,6 +372,20 @@ impl Files {
         let stays = |path: &Path| if has_k3s { is_below(path, KUBEADM_PKI) } else { path != Path::new(service::PATH) };
         let others = present.iter().filter(|file| stays(file.path()));
         Ok(Attachments::new(others.chain(&self.carried).cloned())?.store(&service.config.dirs().carried_files())?)
+    }
+}
+
+/// The warning if the installed k3s is not the one that the state had. It would start on that state at once.
+fn other_installation(service: &Service, description: &Description) -> Option<String> {
+    let recorded = description.k3s.as_ref()?;
+    let installed = K3sRecord::of(&Installation::read().ok().filter(|k3s| k3s.unit.is_some())?, service);
+    match (&recorded.k3s_version, &installed.k3s_version) {
+        (Some(then), Some(now)) if then != now => Some(format!(
+            "Warning: this state is from k3s {then}, but {now} is installed. First run `sudo systemctl stop k3s`. The last lines will \
+             say how to install {then}."
+        )),
+        _ if installer::is_same(recorded, &installed) => None,
+        _ => Some("Warning: this state's k3s had other flags than the installed one. The last lines will name them.".to_owned()),
     }
 }
 

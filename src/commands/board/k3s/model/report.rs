@@ -157,6 +157,10 @@ pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
     let Ok(Assessment { facts: Some(facts), service, .. }) = Assessment::take() else { return print_findings() };
     publish();
     let has_k3s = facts.is_installed() || facts.fit() != Fit::NoCluster || facts.tokens.file.is_some();
+    // The next step would start the wrong version.
+    if facts.is_installed() {
+        print_installer_step(record, &service);
+    }
     match State::of(&facts) {
         state if !has_k3s || matches!(state, State::Unmanaged | State::Agent) => {
             return println_escaped!(
@@ -172,7 +176,9 @@ pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
         State::NotSwitched | State::DataMissing | State::LockedOut if facts.is_installed() => print_findings(),
         _ => println_lossy!("Next: {SWITCH}"),
     }
-    print_installer_step(record, &service);
+    if !facts.is_installed() {
+        print_installer_step(record, &service);
+    }
 }
 
 /// Prints how to install k3s as `record` describes it, unless it is installed in that way.
