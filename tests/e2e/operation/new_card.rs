@@ -156,3 +156,17 @@ fn system_other_version_of_k3s_is_named_before_the_question() {
     let file = site.ok("bramble backup /mnt/usb >/dev/null; ls /mnt/usb/bramble/*.gz | tail -n 1");
     site.prints(&format!("sed -i s/v1.34.1/v1.35.0/ k3s; bramble restore --dry-run {file}"), &["from k3s v1.34.1", "stop k3s"]);
 }
+
+#[test]
+fn system_drop_in_that_replaces_the_election_settings_is_named_before_the_question() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let file = format!("{CONFIG}.d/metrics.yaml");
+    let init = format!("bramble cluster init {BOARDS} --ssh --dry-run");
+    for (key, is_named) in [("kube-scheduler-arg", true), ("kube-scheduler-arg+", false)] {
+        site.ok(&format!("echo '{key}: [v=2]' >{file}; bramble backup"));
+        for command in ["bramble k3s status", &init] {
+            assert_eq!(site.run(command).text().contains(&file), is_named, "{command}");
+        }
+    }
+    site.prints(&init, &["A k3s server restarts"]);
+}

@@ -74,6 +74,14 @@ pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
     if matches!(command, Command::Init(_) | Command::Add(_) | Command::Sync(_)) {
         plan.say(ELECTIONS_NOTICE);
     }
+    for (address, found) in &traits {
+        plan.lines.extend(found.discarded_timings.iter().map(|warning| format!("Warning: on {address}, {warning}")));
+    }
+    if !rollout.installs.is_empty()
+        && (options.consent.dry_run || !options.ssh.is_enabled || traits.values().any(|found| found.is_server))
+    {
+        plan.say("A k3s server restarts if its settings or certificates change. Its pods keep running.");
+    }
     let steps = Steps { rollout: &rollout, options };
     if options.consent.dry_run {
         steps.describe(&mut plan);

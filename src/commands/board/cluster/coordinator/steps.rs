@@ -31,7 +31,6 @@ impl Steps<'_> {
         for install in &self.rollout.installs {
             plan.say(format!("Would install: {}{}", install.board.name, self.flags(install)));
         }
-        plan.say("A k3s server would restart if its endpoints or certificates change. Its pods keep running.");
         for board in &self.rollout.disabled {
             plan.say(format!("Would disable bramble.service on {}", board.name));
         }

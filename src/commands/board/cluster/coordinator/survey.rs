@@ -3,6 +3,7 @@
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
 use bramble_core::plural::counted;
+use bramble_core::server::K3sReport;
 use serde::Deserialize;
 
 use super::facts::{Card, Directory, Machine, MemberView, Survey};
@@ -10,6 +11,7 @@ use crate::board::cluster::pki::certificates::certified_key;
 use crate::board::cluster::pki::record::Record;
 use crate::board::cluster::pki::roster::{Board, parse_address};
 use crate::board::k3s::model::Handover;
+use crate::board::k3s::model::elections::DISCARDED;
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, INSTALLED, MEMBER_CERT};
 use crate::board::machine::paths::{BACKUP_DROP_IN, CLUSTER_DROP_IN, HANDOVER_JOURNAL, OWNERS_VARIABLES, TUNING_DROP_IN};
 use crate::board::machine::service::Unit;
@@ -64,6 +66,8 @@ pub struct Traits {
     pub has_destination: bool,
     /// Whether it is in no cluster, and `k3s switch` has given it low wear.
     pub has_low_wear: bool,
+    /// The warning if its k3s would drop the elections' timings.
+    pub discarded_timings: Option<String>,
     /// The record of an unfinished change of several servers.
     pub handover: Option<Handover>,
 }
@@ -76,7 +80,9 @@ pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Tra
         Err(why) => return (Machine::Unreachable(why), Traits::default()),
     };
     let handover = Handover::parse(part(output, "handover")).ok();
+    let findings = serde_json::from_str(part(output, "report")).map_or(Vec::new(), |report: K3sReport| report.findings);
     let traits = Traits {
+        discarded_timings: findings.into_iter().map(|finding| finding.message).find(|message| message.starts_with(DISCARDED)),
         is_server: has_part(output, "k3s"),
         has_settings: has_part(output, "settings"),
         has_destination: has_part(output, "destination"),
@@ -105,6 +111,7 @@ fn address_of(member: &MemberView) -> Option<String> {
 fn script() -> String {
     let files = CLUSTER_RECORD_FILES.join(" ");
     let unit_dirs = UNIT_DIRS.join(" ");
+    let report = K3sReport::PATH;
     format!(
         r#"part() {{ printf '{PART}%s\n' "$1"; }}
 {{
@@ -124,6 +131,7 @@ for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
 if [ ! -e {CLUSTER_DROP_IN} ] && grep -qx {LOW_WEAR_DIRECTIVE} {TUNING_DROP_IN}; then part low-wear; fi
 if [ -e {TUNING_DROP_IN} ] || grep -q ^ETCD_ {OWNERS_VARIABLES}; then part settings; fi
 if grep -q 'LOG_INTERVAL=[1-9]' {BACKUP_DROP_IN}; then part destination; fi
+part report; cat {report}
 part handover; cat {HANDOVER_JOURNAL}
 part end
 }} </dev/null 2>/dev/null

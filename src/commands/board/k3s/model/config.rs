@@ -101,6 +101,12 @@ impl Settings {
         if flags.is_empty() { variable } else { flags }
     }
 
+    /// The last configuration file that replaces the values of a repeatable setting, instead of appending to them.
+    pub fn last_replacement(&self, name: &str) -> Option<&Origin> {
+        let replacements = self.assignments.iter().filter(|made| made.name == name && !made.appends);
+        replacements.map(|made| &made.origin).rfind(|origin| **origin != Origin::Flag)
+    }
+
     /// The name and the values of every setting.
     pub fn values(&self) -> BTreeMap<&str, Vec<&str>> {
         let values = |name| self.list(name, None).into_iter().map(|setting| setting.value.as_str()).collect();

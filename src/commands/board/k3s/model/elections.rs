@@ -13,6 +13,9 @@ const TIMINGS: &str = include_str!("election.env");
 /// The same in a cluster. k3s's default lease of 45 s and deadline of 30 s are long enough.
 const CLUSTER_TIMING: &str = "CATTLE_ELECTION_RETRY_PERIOD=5s";
 
+/// The start of the warning of [`discarded`].
+pub const DISCARDED: &str = "k3s drops Bramble's election settings at";
+
 /// The elections whose timings the owner has chosen. They get none of Bramble's, because k3s exits on an inconsistent mix.
 pub struct OwnersTimings {
     components: Vec<&'static str>,
@@ -75,6 +78,20 @@ pub fn directives_for_sole_server(settings: &Settings) -> String {
 /// Whether the owner has turned an election off, outside the drop-in `own`.
 pub fn are_off_by_hand(settings: &Settings, own: &Origin) -> bool {
     COMPONENTS.iter().any(|name| choice(settings, name, Some(own)) == Some(false))
+}
+
+/// The warning if a file after the drop-in `own` replaces the arguments for an election, instead of appending to them.
+pub fn discarded(settings: &Settings, own: &Origin) -> Option<String> {
+    COMPONENTS.iter().find_map(|name| {
+        let arguments = settings.list(name, None);
+        let has_own_choice = arguments.iter().any(|argument| split_flag(&argument.value).0.starts_with("leader-elect"));
+        match settings.last_replacement(name) {
+            Some(origin @ Origin::DropIn(path)) if origin > own && !has_own_choice => {
+                Some(format!("{DISCARDED} {}, so a slow card can restart k3s: write `{name}+` there.", path.display()))
+            }
+            _ => None,
+        }
+    })
 }
 
 /// The settings of the components that hold an election.

@@ -13,7 +13,7 @@ use super::node::{self, NodeRole};
 use super::record::K3sRecord;
 use super::state::{self, CONTINUE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH, State};
 use super::token::Fit;
-use super::{coverage, installer, prerequisites};
+use super::{coverage, elections, installer, prerequisites};
 use crate::board::machine::service::Service;
 use crate::board::machine::{access, disks, folder};
 use crate::terminal::{CommandError, Result, print_lines};
@@ -41,7 +41,12 @@ impl Assessment {
         {
             report.findings.extend(coverage::check(k3s, &service.config.dirs().carried_files()));
         }
-        if let Ok((facts, _)) = &board {
+        if let Ok((facts, k3s)) = &board {
+            if facts.runs_on_store()
+                && let Some(message) = elections::discarded(&k3s.settings, &k3s.drop_in.origin())
+            {
+                report.findings.push(state::finding(K3sReport::ADVICE, message, RESTART));
+            }
             report.findings.extend(withheld_settings(facts, &service));
             if let Some(finding) = unrestored_backup(facts, &service) {
                 report.findings.insert(0, finding);

@@ -18,6 +18,7 @@ use crate::board::backup::installed_destination;
 use crate::board::cluster::member::install::check_is_this_board;
 use crate::board::cluster::pki::roster::Board;
 use crate::board::k3s::model::config::ENDPOINT;
+use crate::board::k3s::model::elections;
 use crate::board::k3s::model::facts::{self, API_SERVERS};
 use crate::board::k3s::model::{
     Datastore, Direction, Fit, Handover, Installation, LogEnd, Origin, Role, Settings, Snapshots, Stage,
@@ -179,6 +180,8 @@ fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report
     let (_, proposal) = propose(node)?;
     report.details = proposal.details();
     report.risks.extend(proposal.risks);
+    let discarded = elections::discarded(&node.k3s.settings, &node.k3s.drop_in.origin());
+    report.risks.extend(discarded.map(|warning| warning.trim_end_matches('.').to_owned()));
     let view = report.membership.insert(ask_datastore(node, EMBEDDED_ETCD_URL, &node.etcd_tls(), board_of)?);
     let used = Vec::from_iter(view.members.iter().filter_map(|(_, board)| Board::parse(board.trim_matches('\'')).ok()));
     let used = Vec::from_iter(used.iter().flat_map(|board| resolve(&board.authority(0)).unwrap_or_default()));

@@ -23,6 +23,7 @@ use super::sqlite;
 use crate::board::backup::Resumption;
 use crate::board::description::{self, Files, Incoming};
 use crate::board::disk::Place;
+use crate::board::k3s::model::elections;
 use crate::board::k3s::model::state::{self, SWITCH};
 use crate::board::k3s::model::{Datastore, Direction, Snapshots, StoreKind, carried_files};
 use crate::board::machine::mounts::Mounts;
@@ -284,10 +285,13 @@ impl Proposal {
 
     /// On SQLite, k3s holds no elections either.
     fn describe_elections(&mut self, node: &Node) {
+        if let Some(warning) = elections::discarded(&node.k3s.settings, &node.k3s.drop_in.origin()) {
+            self.note(Topic::Wear, format!("Warning: {warning}"));
+        }
         if !node.facts.is_sole_server() {
             self.note(
                 Topic::Wear,
-                "Leader elections are on, because other servers can reach the store. A stall of 10 s then restarts k3s.",
+                "Leader elections are on, because other servers can reach the store. A long stall of the card then restarts k3s.",
             );
         } else if node.k3s.has_had_etcd() || self.step == Switch::Adjust && !node.facts.stops_elections {
             self.note(Topic::Wear, "Leader elections are off while this is the only server.");
