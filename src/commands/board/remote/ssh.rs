@@ -67,6 +67,10 @@ impl Ssh {
             Some(user) if user.contains('/') || !is_plain_word(user) => {
                 Err(misuse(format!("--ssh-user {} is not a user name", quote(user))).hint("use letters, digits and . _ -"))
             }
+            None if is_enabled && rustix::process::geteuid().is_root() && std::env::var_os("SUDO_USER").is_some() => {
+                eprintln_lossy!("Note: with sudo, ssh logs in as root and with root's keys. To use your own, omit sudo.");
+                Ok(Ssh { is_enabled, ..Ssh::default() })
+            }
             _ => Ok(Ssh { is_enabled, user: user.map(str::to_owned), ..Ssh::default() }),
         }
     }

@@ -120,7 +120,7 @@ fn invalid_boards_are_refused_before_anything_is_written() {
         cluster(&dir, "init", boards).failure(128, cause);
     }
     cluster(&dir, "init --days 0", &["pi1"]).failure(128, "--days");
-    cluster(&dir, "renew", &[]).failure(1, "Set --out");
+    cluster(&dir, "renew", &[]).failure(1, "set --out");
     assert!(!dir.exists());
 }
 

@@ -54,8 +54,8 @@ impl<'a> Workspace<'a> {
         let dir = &options.dir;
         if !dir.exists() && !may_create {
             return Err(failure(format!("{} does not exist", dir.display())).remedy(
-                "Set --out to the directory from `bramble cluster init`. If that is lost, run `bramble cluster new-ca --ssh` \
-                 with the address of a board. If every card is new too, run `bramble cluster init` again",
+                "Run this where you keep the directory from `bramble cluster init`, or set --out to a copy. Only if that is lost, run \
+                 `bramble cluster new-ca --ssh` with the address of a board. If every card is new too, run `bramble cluster init` again",
             ));
         }
         let lock = dir.exists().then(|| folder::lock(dir)).transpose()?;

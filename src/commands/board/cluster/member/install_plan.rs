@@ -9,6 +9,8 @@ use crate::board::machine::store::{Store, Summary};
 use crate::board::remote::membership::{ClusterView, Others, admission_step};
 use crate::terminal::{Result, failure};
 
+const FIREWALL: &str = "If a board has a firewall, open its TCP ports 2379 and 2380 to the others";
+
 /// The public contents of a board's folder, or of its installed copy.
 #[derive(Clone)]
 pub struct Folder {
@@ -158,10 +160,11 @@ impl InstallFacts {
             // They may hold a cluster's data. A second cluster with the same certificates would mislead its clients.
             Others::Unknown(why) if board.is_founder => {
                 Err(failure(format!("cannot tell whether the cluster already exists: {why}"))
-                    .remedy("Switch on all boards first"))
+                    .remedy(format!("Switch on all boards first. {FIREWALL}")))
             }
             Others::Unknown(why) => {
-                Err(failure(format!("cannot join without a quorum of the other boards, nor found the cluster: {why}")))
+                Err(failure(format!("cannot join without a quorum of the other boards, nor found the cluster: {why}"))
+                    .remedy(FIREWALL))
             }
         }
     }

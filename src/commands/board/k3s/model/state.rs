@@ -238,7 +238,7 @@ fn single_endpoint(facts: &K3sFacts) -> Option<Finding> {
 
 fn all_endpoints(facts: &K3sFacts) -> Option<Finding> {
     let message = "k3s connects to every board, so a dead one can make it restart: once all boards are upgraded, point it at this \
-                   board's member.";
+                   board's member. Run this where you keep the directory bramble-cluster.";
     facts.has_all_endpoints.then(|| finding(K3sReport::ADVICE, message, "bramble cluster sync --ssh"))
 }
 

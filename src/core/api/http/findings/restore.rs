@@ -1,7 +1,7 @@
 //! Checks that a restore would work after the loss of a board: some backups leave it, and they carry Kubernetes's keys.
 
 use super::Severity::{Note, Warning};
-use super::{Finding, backup_command, client_command};
+use super::{AT_THE_FOLDERS, Finding, backup_command, client_command};
 use crate::server::{BackupPlace, Health, MemberHealth};
 
 const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
@@ -48,9 +48,10 @@ fn lost_destination(health: &Health) -> Option<Finding> {
         return None;
     }
     let member = health.members.iter().find(|member| member.contact.backup_place() == BackupPlace::OnBoard)?;
+    let place = if health.setup.is_managed { format!(" To pass the destination on, {AT_THE_FOLDERS}.") } else { String::new() };
     let message = format!(
         "The backups of {} stay on its board, unlike those of its peers: mount any disk that they need, and give it the peers' \
-         destination. If it needs no backups, turn them off there.",
+         destination. If it needs no backups, turn them off there.{place}",
         member.label()
     );
     let command = health.setup.is_managed.then(|| "bramble cluster sync --ssh".to_owned());
