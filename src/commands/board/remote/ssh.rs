@@ -33,6 +33,8 @@ trap 'exit 1' HUP INT PIPE TERM
 pub const SSH_FAILED: i32 = 255;
 /// The options for a board that may be switched off.
 const CONNECT_TIMEOUT: [&str; 2] = ["-o", "ConnectTimeout=10"];
+/// The options that leave out "Connection to HOST closed".
+const ONLY_ERRORS: [&str; 2] = ["-o", "LogLevel=ERROR"];
 /// How long the last messages of a failed ssh are awaited. A shared connection can keep their pipe open.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most output of a remote script that is read.
@@ -152,7 +154,7 @@ impl Ssh {
 
     /// Runs a remote command, on a terminal if this process has one.
     fn run(&self, host: &str, options: &[&str], command: &str) -> Result<(), String> {
-        let mut ssh = self.command(host, stdin().is_terminal(), options);
+        let mut ssh = self.command(host, stdin().is_terminal(), &[options, &ONLY_ERRORS].concat());
         if !stdin().is_terminal() {
             // ssh would consume the rest of a script that the calling shell reads from its input.
             ssh.stdin(Stdio::null());

@@ -65,7 +65,7 @@ impl Steps<'_> {
         if self.rollout.must_reach_all && !self.rollout.gaps.is_empty() {
             return Err(failure(format!("some members may still accept revoked keys: {}", self.rollout.gaps.join("; "))));
         }
-        println_lossy!("\nThe folders are installed.");
+        println_lossy!("The folders are installed. To check a board, run there: sudo bramble status");
         for name in &self.rollout.to_replace {
             println_escaped!(
                 "{name} has a new card. Next, with --identity FILE if backups are encrypted: bramble cluster replace {name} --ssh{}",
@@ -98,7 +98,7 @@ impl Steps<'_> {
         let remaining = self.rollout.run(&mut |install| {
             let name = &install.board.name;
             let host = &install.board.addresses[0];
-            println_lossy!("\nInstalling the folder of {name} on {host}.");
+            println_lossy!("Installing the folder of {name} on {host}.");
             let outcome = self.options.ssh.install(host, &self.options.dir.join(name), &self.flags(install));
             if let Err(why) = &outcome {
                 failures.push(format!("cannot install the folder of {name}: {why}"));

@@ -109,15 +109,19 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     service.boards = Some((record.roster.clone(), board.clone()));
     let settings = MemberSettings::new(&record.roster, &board).adapt_to(&service.found)?;
     let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;
+    // A coordinator has shown its own plan, with these notices.
+    let is_announced = !is_by_hand(dir, &board) && !operation.consent.dry_run;
     let mut plan = report::plan(&decision, &board.name, &options.remove);
-    if service.tuning.low_wear && facts.installed.is_none() {
+    if is_announced && decision.1.is_none() && options.remove.is_empty() && decision.0 != Action::Rejoin {
+        plan.lines.clear();
+    }
+    if !is_announced && service.tuning.low_wear && facts.installed.is_none() {
         plan.say(format!("Warning: {LOW_WEAR_ENDS}."));
     }
     let joins_others = decision.0 != Action::Update && matches!(others, Others::Running(_));
     let encryption = if joins_others { service.encryption() } else { Encryption::of(service.recipients()) };
     let inheritance = Inheritance::plan(&service, &encryption)?;
     inheritance.describe(&mut plan);
-    // A coordinator's plan has had this notice.
     if is_by_hand(dir, &board) && !folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME)) {
         plan.say(LAZYTIME_NOTICE);
     }
@@ -336,6 +340,9 @@ impl Installer<'_> {
             return Ok(());
         }
         let missing = report::voters(&quorum.view.members, &self.record.roster, &self.facts.folder.board, &self.service.tls);
+        if !is_by_hand(self.dir, &self.facts.folder.board) {
+            return Ok(());
+        }
         match missing[..] {
             [] => println_lossy!("Next: sudo bramble status"),
             _ => println_lossy!("Boards that have yet to join: {}.", missing.join(", ")),
