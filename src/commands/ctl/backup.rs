@@ -39,6 +39,9 @@ pub struct Backup {
     /// for bramble-files.service: give the server Kubernetes's current files
     #[argh(switch, hidden_help)]
     refresh_files: bool,
+    /// for bramble-volumes.service: have restic back the local volumes up
+    #[argh(switch, hidden_help)]
+    volumes: bool,
     /// for the package's removal: save the stopped service's store in this directory
     #[argh(option, arg_name = "dir", hidden_help)]
     save_stopped: Option<String>,
@@ -46,15 +49,16 @@ pub struct Backup {
 
 impl Run for Backup {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        let Backup { destination, recipient, no_encryption, off, dry_run, yes, refresh_files, save_stopped } = self;
+        let Backup { destination, recipient, no_encryption, off, dry_run, yes, refresh_files, volumes, save_stopped } = self;
         let invocation = invocation("backup", line, Consent { dry_run, yes })?;
         let request = BackupArgs { destination, recipient, no_encryption, off, invocation };
         let is_alone = !request.has_new_settings() && !off && !dry_run;
-        match (refresh_files, save_stopped) {
-            (false, None) => Ok(request.run()?),
-            (true, None) if is_alone => Ok(backup::follow_change()?),
-            (false, Some(dir)) if is_alone => Ok(backup::save_stopped(&lossless::path(&dir))?),
-            _ => Err(Exit::bad_args("--refresh-files and --save-stopped take no other arguments")),
+        match (refresh_files, volumes, save_stopped) {
+            (false, false, None) => Ok(request.run()?),
+            (true, false, None) if is_alone => Ok(backup::follow_change()?),
+            (false, true, None) if is_alone => Ok(backup::back_up_volumes()?),
+            (false, false, Some(dir)) if is_alone => Ok(backup::save_stopped(&lossless::path(&dir))?),
+            _ => Err(Exit::bad_args("--refresh-files, --volumes and --save-stopped take no other arguments")),
         }
     }
 }

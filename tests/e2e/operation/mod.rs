@@ -20,6 +20,7 @@ mod table;
 mod target;
 mod undo;
 mod unfinished_restore;
+mod volumes;
 
 #[test]
 #[ignore = "takes about 40 minutes"]

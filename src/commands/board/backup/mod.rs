@@ -9,6 +9,7 @@
 //! remaining.rs  names the boards and files that a change of the encryption has not reached
 //! resume.rs     continues the backups of a lost card
 //! discard.rs    moves the backups of a discarded store aside
+//! restic.rs     the nightly backup of the volumes
 //! last.rs       the backup that a purge leaves
 //! ```
 //!
@@ -21,6 +22,7 @@ mod discard;
 mod last;
 mod plan;
 mod remaining;
+mod restic;
 mod resume;
 mod settings;
 mod watcher;
@@ -46,6 +48,7 @@ pub use carried::{follow_change, refresh_or_warn};
 pub use change::warn_of_shared_device;
 pub use discard::move_backups_aside;
 pub use last::save_stopped;
+pub use restic::back_up_volumes;
 pub use resume::{Place, Resumption, resume_on_new_card};
 
 /// The arguments of the command.

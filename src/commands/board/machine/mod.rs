@@ -4,6 +4,7 @@
 //! paths.rs   the files that commands write
 //! folder.rs  the names in a board's folder, and atomic writes
 //! mounts.rs  the mounted file systems
+//! disks.rs   finds backups on them
 //! access.rs  the service's user, and its access to other disks
 //! store/     inspects a store, and moves it aside
 //! service/   the systemd service: its state, its settings and its restart

@@ -87,3 +87,6 @@ pub const HANDOVER_JOURNAL: &str = "/var/lib/bramble-handover/journal.json";
 pub const HOLD: &str = "/etc/systemd/system/k3s.service.d/bramble-hold.conf";
 /// Names the process that may take steps, and is locked during each.
 pub const CLAIM: &str = "/run/bramble-handover.pid";
+
+/// The package creates this directory. Its file `result` has systemd's `$SERVICE_RESULT` of the last backup of the volumes.
+pub const VOLUMES_STATE: &str = "/var/lib/bramble-volumes";

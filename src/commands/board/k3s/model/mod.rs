@@ -15,6 +15,8 @@
 //! record.rs        the version and flags that backups carry
 //! files.rs         the files that they carry
 //! additions.rs     the owner's files that no setting names
+//! storage.rs       the disks and links of its data and volumes
+//! volumes.rs       the state of the volumes' nightly backup
 //! installer.rs     the line that installs the recorded k3s
 //! prerequisites.rs what a card lacks before that k3s can start
 //! coverage.rs      whether they have everything
@@ -44,6 +46,7 @@ pub mod snapshots;
 pub mod state;
 pub mod storage;
 pub mod token;
+pub mod volumes;
 
 pub use config::{Origin, Settings};
 pub use datastore::Datastore;

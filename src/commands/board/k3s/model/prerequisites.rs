@@ -10,8 +10,10 @@ use bramble_core::pending_file::parent;
 use super::config::{Settings, bound_addresses};
 use super::files::DEFAULT_SERVER_DIR;
 use super::record::K3sRecord;
+use super::volumes;
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
+use crate::board::machine::service::k3s;
 use crate::board::remote::membership::is_local;
 
 /// The kernel's command line since Ubuntu 25.10, and on Raspberry Pi OS since and before Bookworm.
@@ -27,6 +29,9 @@ pub fn missing(record: Option<&K3sRecord>) -> Vec<String> {
         items.extend(addresses(&settings));
         items.extend(interface(&settings));
         items.extend(disks(record, &settings));
+        if k3s::query().is_none() {
+            items.extend(volumes::restore_step(record));
+        }
     }
     // It comes last, because it ends with a reboot.
     items.extend(memory_cgroup());

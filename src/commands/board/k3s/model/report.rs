@@ -13,7 +13,7 @@ use super::node::{self, NodeRole};
 use super::record::K3sRecord;
 use super::state::{self, CONTINUE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH, State};
 use super::token::Fit;
-use super::{coverage, elections, installer, prerequisites};
+use super::{coverage, elections, installer, prerequisites, volumes};
 use crate::board::machine::service::Service;
 use crate::board::machine::{access, disks, folder};
 use crate::terminal::{CommandError, Result, print_lines};
@@ -48,6 +48,7 @@ impl Assessment {
                 report.findings.push(state::finding(K3sReport::ADVICE, message, RESTART));
             }
             report.findings.extend(withheld_settings(facts, &service));
+            report.findings.extend(volumes::check(&k3s.settings));
             if let Some(finding) = unrestored_backup(facts, &service) {
                 report.findings.insert(0, finding);
             }

@@ -68,7 +68,7 @@ impl Unit {
     }
 
     /// Reads another service, if it exists.
-    pub(super) fn query_other(name: &str) -> Option<Unit> {
+    pub fn query_other(name: &str) -> Option<Unit> {
         let unit = Unit::parse(systemctl(&format!("show {name} --property={PROPERTIES}")).ok()?);
         (unit.property("LoadState") == "loaded").then_some(unit)
     }

@@ -50,6 +50,7 @@ const TITLES: &[(&str, &str)] = &[
     ("backup-volatile", "A reboot would lose the backups"),
     ("backup-failing", "Backups fail"),
     ("backup-old backup-log-behind", "Backups are late"),
+    ("volume-backup", "The volumes have no current backup"),
     ("backup-attention", "Backups need attention"),
     (
         "switch-unfinished restore-unfinished move-unfinished backup-unfinished cluster-unfinished undo-unfinished",
