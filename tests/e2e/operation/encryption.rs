@@ -1,13 +1,17 @@
 //! Only an explicit request ends the encryption of a store's backups.
 
 use super::new_card::{assert_is_customised, customise};
-use super::site::{BOARDS, Site};
-use super::start::{Start, wipe_card};
+use super::site::{BOARDS, Site, THREE_BOARDS};
+use super::start::{Start, set_up_servers, wipe_card};
+use crate::support::wait::until;
 
 const IDENTITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/fixtures/age-identity.txt");
 
+/// A public key whose secret key is not kept.
+const LOST_KEY: &str = "age1vf89wgqj746e8xnkwrsrhqf8wwfr5uj86552csv2v367vjfjr4sqal0er8";
+
 /// Gives `pi1` and the owner's machine `key.txt`, and returns the flag with its public key.
-fn hand_out_key(site: &Site) -> String {
+pub fn hand_out_key(site: &Site) -> String {
     let script = format!("cp '{IDENTITY}' key.txt; enter pi1 'cat >key.txt' <key.txt; grep -om1 'age1.*' key.txt");
     format!("--recipient {}", site.boards.sh(&script).success().trim())
 }
@@ -85,4 +89,29 @@ fn system_new_card_waits_for_the_identity_instead_of_taking_older_settings() {
     site.ok("bramble cluster sync --ssh");
     assert_is_customised(&site, 2);
     site.run_on(2, "grep 10.79.0.2 /etc/rancher/k3s/config.yaml; ! grep -rs AGE-SECRET /etc /var/lib /root").success();
+}
+
+#[test]
+fn system_new_card_does_not_return_to_a_replaced_key() {
+    let Some(site) = Site::boot_with(THREE_BOARDS) else { return };
+    set_up_servers(&site, THREE_BOARDS);
+    site.on_all(&format!("bramble backup /mnt/usb --recipient {LOST_KEY} --yes"));
+    let flag = hand_out_key(&site);
+    site.ok(&format!("bramble backup {flag} --yes"));
+    for number in 1..=3 {
+        until("the warning", || site.problems(number).into_iter().find(|finding| finding.id == "backup-keys-differ"));
+    }
+    let assert_has_new_key = |number| {
+        site.run_on(number, &format!("grep {} /etc/bramble-backup/backup.env", flag.trim_start_matches("--recipient "))).success()
+    };
+    wipe_card(&site, 1);
+    site.ok("bramble cluster replace pi1 --ssh --identity key.txt");
+    assert_has_new_key(1);
+
+    wipe_card(&site, 2);
+    site.prints("bramble cluster replace pi2 --ssh --yes", &["differ between the boards"]);
+    site.ok("bramble cluster replace pi2 --ssh --yes --identity key.txt");
+    assert_has_new_key(2);
+    site.run_on(3, &format!("bramble backup {flag} --yes")).success();
+    until("the warning to end", || site.problems(1).iter().all(|finding| finding.id != "backup-keys-differ").then_some(()));
 }

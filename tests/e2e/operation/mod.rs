@@ -15,6 +15,7 @@ mod purge;
 mod released;
 mod servers;
 mod site;
+mod slips;
 mod start;
 mod table;
 mod target;

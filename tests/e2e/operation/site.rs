@@ -10,6 +10,8 @@ use crate::support::wait::{DEADLINE, until_within};
 
 /// Both boards, as the commands name them.
 pub const BOARDS: &str = "pi1=10.79.0.1 pi2=10.79.0.2";
+/// The boards of [`Site::boot_with`] for a cluster that can lose one.
+pub const THREE_BOARDS: &str = "pi1=10.79.0.1 pi2=10.79.0.2 pi3=10.79.0.3";
 /// Every refusal says this.
 pub const UNCHANGED: &str = "Nothing was changed";
 /// A refusal says this if its cause is another command.
@@ -48,9 +50,15 @@ pub struct Finding {
 impl Site {
     /// Returns `None` if the test is skipped.
     pub fn boot() -> Option<Site> {
-        let site = Site { boards: Boards::boot(2)?, alive: vec![1, 2], keys: Vec::new() };
+        Site::boot_with(BOARDS)
+    }
+
+    /// Like [`Site::boot`], with these `boards`, which are numbered from 1.
+    pub fn boot_with(boards: &str) -> Option<Site> {
+        let count = u8::try_from(boards.split(' ').count()).unwrap();
+        let site = Site { boards: Boards::boot(count)?, alive: Vec::from_iter(1..=count), keys: Vec::new() };
         // Fixtures keep these certificates.
-        site.boards.sh(&format!("bramble cluster init {BOARDS} --days 65535")).success();
+        site.boards.sh(&format!("bramble cluster init {boards} --days 65535")).success();
         for number in &site.alive {
             let unpack = format!("enter pi{number} 'cat >k3s; chmod +x k3s' <'{K3S}'");
             site.boards.sh(&format!("scp -r bramble-cluster/pi{number} pi{number}:; {unpack}")).success();

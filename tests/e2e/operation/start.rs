@@ -61,9 +61,7 @@ impl Start {
                 site.write();
             }
             Start::Cluster => {
-                site.ok(&format!("bramble cluster init {BOARDS} --ssh --yes"));
-                site.on_all("install -Dm644 /etc/bramble-cluster/k3s.yaml /etc/rancher/k3s/config.yaml.d/bramble.yaml");
-                site.on_all("rm -rf /etc/systemd/system/k3s.service.d; ./k3s install");
+                set_up_servers(site, BOARDS);
                 site.write();
                 site.on_all(SAVE);
             }
@@ -91,4 +89,11 @@ pub fn wipe_card(site: &Site, number: u8) {
 pub fn install_on_etcd(site: &Site) {
     site.ok("./k3s install --cluster-init=true");
     site.run_on(2, "./k3s install --server=https://10.79.0.1:6443").success();
+}
+
+/// Forms a cluster of all `boards`, each with a k3s server.
+pub fn set_up_servers(site: &Site, boards: &str) {
+    site.ok(&format!("bramble cluster init {boards} --ssh --yes"));
+    site.on_all("install -Dm644 /etc/bramble-cluster/k3s.yaml /etc/rancher/k3s/config.yaml.d/bramble.yaml");
+    site.on_all("rm -rf /etc/systemd/system/k3s.service.d; ./k3s install");
 }

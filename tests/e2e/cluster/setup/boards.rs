@@ -40,12 +40,16 @@ rm -r "$image" "$1/lost+found"
 chmod 1777 "$1"
 "#;
 
-/// Stands in for `ssh`: runs a command on the board that has a name or an address.
+/// Stands in for `ssh`: runs a command on the board that has a name or an address. `ADDRESS.changed` marks a new host key.
 const ENTER: &str = r#"#!/bin/sh
 while [ "${1#-}" != "$1" ]; do
     case $1 in -l | -o) shift ;; esac
     shift
 done
+if [ "${0##*/}" = ssh ] && [ -e "$(dirname "$0")/$1.changed" ]; then
+    echo "Host key for $1 has changed and you have requested strict checking." >&2
+    exit 255
+fi
 for file in "$(dirname "$0")"/*.pid; do
     pid=$(cat "$file")
     case $1 in
