@@ -5,8 +5,8 @@
 MARKER='^<!-- not run: (.+) -->$'
 # A question in a console block, and its answer.
 QUESTION='^(.*\? \[.*\]) (.+)$'
-# No scenario decrypts, so its secret key is not kept.
-AGE_RECIPIENT=age1vf89wgqj746e8xnkwrsrhqf8wwfr5uj86552csv2v367vjfjr4sqal0er8
+AGE_IDENTITY=$here/../compat/fixtures/age-identity.txt
+AGE_RECIPIENT=$(grep -om1 'age1.*' "$AGE_IDENTITY")
 VOLUME_FILE=/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo
 blocks_run=0
 blocks_marked=0
@@ -24,7 +24,7 @@ flash_for_manual() {
 #!/bin/sh
 cat /etc/rancher/k3s/k3s.yaml >/dev/null && exec k3s kubectl "$@"
 END
-    printf '#!/bin/sh\nsystemctl stop k3s\n' | install /dev/stdin "$root/usr/local/bin/k3s-killall.sh"
+    install_killall pi1
     # The board has no route out.
     install /dev/stdin "$root/usr/local/bin/curl" <<'END'
 #!/bin/sh
@@ -34,6 +34,11 @@ case $* in
 *) exit 6 ;;
 esac
 END
+}
+
+# install_killall BOARD
+install_killall() {
+    printf '#!/bin/sh\nsystemctl stop k3s\n' | install /dev/stdin "$box/$1/usr/local/bin/k3s-killall.sh"
 }
 
 # configure_k3s LINE
@@ -66,10 +71,10 @@ make_mistakes() {
     kubectl delete namespace shop
 }
 
-# The device lasts until the next boot.
+# plug_usb_disk [DISK]: the device lasts until the next boot.
 plug_usb_disk() {
-    plug pi1 usb
-    as_root pi1 cp -a /disks/usb /dev/sda1
+    plug pi1 "${1:-usb}"
+    as_root pi1 cp -a --remove-destination "/disks/${1:-usb}" /dev/sda1
 }
 
 check_is_healthy() {
@@ -94,9 +99,10 @@ repeat_on() {
 # finish_new_card BOARD: takes the steps after `cluster replace`.
 finish_new_card() {
     tr -d '\r' <"$box/output" >"$box/printed"
-    repeat_on "$1" 'If the card dies'
+    on "$1" "$(instruction "$1" 'test ! -e')"
     on "$1" "sudo cmp /etc/debian_version $VOLUME_FILE"
     supply_prerequisites "$1"
+    reports "$1" k3s-datastore
     install_as_printed "$1"
     check_three_boards
     as_root "$1" k3s kubectl get configmap before-new-card still-works
@@ -128,6 +134,7 @@ check_three_boards() {
 
 # prepare_section PAGE#HEADING: brings about the situation that the section describes.
 prepare_section() {
+    local board
     adaptation=
     case $1 in
     'guide#3. Send the backups to the USB disk') plug_usb_disk ;;
@@ -164,6 +171,25 @@ prepare_section() {
         ;;
     'guide#If one card of three dies') prepare_board pi2 usb2 ;;
     'guide#If that card held the directory') prepare_board pi1 usb ;;
+    'guide#Replace the backup disk')
+        on pi1 'sudo umount /mnt/usb'
+        plug_usb_disk usb4
+        repeat_on pi1 '3. Send the backups to the USB disk'
+        ;;
+    'guide#Change or replace the key')
+        for board in "${SERVERS[@]}"; do
+            install -m 644 "$AGE_IDENTITY" "$box/$board/home/pi/key.txt"
+        done
+        adaptation="s/age1[.]*/$AGE_RECIPIENT/"
+        ;;
+    'guide#Go back to one board')
+        for board in "${SERVERS[@]}"; do
+            install_killall "$board"
+            echo "{apiVersion: v1, kind: Node, metadata: {name: $board}}" >"$box/pi1/home/pi/node.yaml"
+            kubectl apply --validate=false -f /home/pi/node.yaml
+        done
+        printf '#!/bin/sh\nexec k3s kubectl "$@"\n' | install /dev/stdin "$box/pi1/usr/local/bin/kubectl"
+        ;;
     'status#A store in memory')
         flash laptop
         echo "$(address pi1) pi1" >>"$box/laptop/etc/hosts"
@@ -203,6 +229,7 @@ prepare_section() {
 
 # check_section PAGE#HEADING: takes the steps that the section gives in prose, and checks what it promises.
 check_section() {
+    local board line
     case $1 in
     'README#Three commands') check_uses external ;;
     'guide#2. Switch k3s')
@@ -212,21 +239,50 @@ check_section() {
         said ETCD_RELAXED_PREFIXES
         ;;
     'guide#If the card dies')
-        on pi1 "sudo cmp /etc/debian_version $VOLUME_FILE; sudo stat -c %a:%u $VOLUME_FILE; sudo systemctl start volume-backup"
+        fails pi1 'sudo bramble k3s status' 'files of its volumes'
+        line=$(grep -om1 'test ! -e.*' "$box/output")
+        on pi1 "$line"
+        on pi1 "sudo cmp /etc/debian_version $VOLUME_FILE; sudo stat -c %a:%u $VOLUME_FILE; sudo systemctl start bramble-volumes"
         said 640:999
         fails pi1 'sudo bramble k3s status' 'memory cgroup'
         follow_installer pi1
         kubectl get configmap before-new-card
         # Beside k3s, the recipe must keep newer files.
         as_root pi1 sh -c "echo newer >$VOLUME_FILE"
-        repeat_on pi1 'If the card dies' 's/$/ || true/'
+        on pi1 "$line || true"
         on pi1 "sudo grep newer $VOLUME_FILE; sudo cp /etc/debian_version $VOLUME_FILE"
         ;;
     'guide#Replace a card that still works') on pi1 'sudo systemctl start k3s' ;;
     'guide#3. Send the backups to the USB disk')
         repeat_on pi1 "${1#*#}" '/fstab/!d'
-        repeat_on pi1 "${1#*#}" '/fstab/!d; s/usb/usb2/g; s/sda1/sdz1/'
+        repeat_on pi1 "${1#*#}" '/fstab/!d; s/usb/usb2/g; s/sda1/sdz1/; s/.*/! { &; } || exit 1/'
         [ "$(grep -c /mnt/usb "$box/pi1/etc/fstab")" = 1 ] || fail "a repeated or mistyped line should add nothing to fstab"
+        as_root pi1 sh -c 'mkdir /mnt/usb2; echo "UUID=0 /mnt/usb2 ext4 nofail" >>/etc/fstab'
+        repeat_on pi1 "${1#*#}" '/mountpoint/!d; s/usb/usb2/g; s/.*/! { &; } || exit 1/'
+        as_root pi1 sed -i /usb2/d /etc/fstab
+        ;;
+    'guide#Back the files up every night')
+        as_root pi1 mv /mnt/usb/volumes/keys /mnt/usb/keys
+        fails pi1 'sudo systemctl start bramble-volumes' failed
+        reports pi1 volume-backup
+        as_root pi1 sh -c 'rm -rf /mnt/usb/volumes/keys; mv /mnt/usb/keys /mnt/usb/volumes; systemctl start bramble-volumes'
+        check_is_healthy
+        ;;
+    'guide#Replace the backup disk')
+        on pi1 'sudo ls /mnt/usb/volumes/snapshots/ | grep .'
+        check_three_boards
+        ;;
+    'guide#Change or replace the key')
+        for board in pi2 pi3; do
+            reports pi1 backup-unencrypted
+            repeat_on $board "${1#*#}" "$adaptation"
+        done
+        check_three_boards
+        ;;
+    'guide#Go back to one board')
+        until_true "pi1 is healthy and alone" status_is pi1 '.health == "healthy" and (.members | length) == 1'
+        kubectl create configmap alone
+        kubectl get configmap before-new-card
         ;;
     'recovery#Restore a board')
         on pi1 'sudo systemctl restart k3s'
@@ -245,7 +301,7 @@ check_section() {
         ;;
     'guide#Start k3s on the new boards')
         as_root pi2 install -D /etc/debian_version $VOLUME_FILE
-        repeat_on pi2 'Back the files up every night' /urandom/d
+        repeat_on pi2 'Back the files up every night'
         check_three_boards
         ;;
     'guide#While a board is off')
