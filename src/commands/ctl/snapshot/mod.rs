@@ -2,13 +2,14 @@
 
 mod save;
 
-use std::io::{self, BufWriter};
+use std::io::{self, BufWriter, IsTerminal as _};
 
-use bramble_core::backup::RestoreOptions;
+use bramble_core::backup::{RestoreOptions, Source};
 use bramble_core::config::server_config::server_config;
 use bramble_core::config::value::Form;
 use bramble_core::config::{Config, lossless};
 use bramble_core::escape;
+use bramble_core::go::format_bytes;
 use bramble_core::migrate::KineExport;
 use bramble_core::plural::counted;
 
@@ -65,6 +66,11 @@ pub fn status(line: &CommandLine) -> Result<(), Exit> {
     let mut out = Output::new(line)?;
     let identities = read_identities(&line.texts(IDENTITY.name))?;
     let status = named.inspect(&identities, |backup, progress| backup.status(progress))?;
+    // Programs get etcdutl's columns, which have no heading. etcdutl reads no directory of backups.
+    if matches!(named.source, Source::Scheduled(_)) && out.format == Format::Simple && io::stdout().is_terminal() {
+        println_lossy!("That state has {}, and takes {}.", counted(status.keys, "key"), format_bytes(status.size));
+        return Ok(());
+    }
     show(&status, &mut out)
 }
 
