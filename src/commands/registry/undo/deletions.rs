@@ -218,7 +218,8 @@ fn is_routine(name: &Name, object: &Value) -> bool {
     let metadata = &object["metadata"];
     match name.resource.as_str() {
         NAMESPACES | DEFINITIONS => false,
-        _ if !items(&metadata["ownerReferences"]).is_empty() => true,
+        // An owner creates most objects again, but it cannot replace a claim's files.
+        _ if name.resource != CLAIMS && !items(&metadata["ownerReferences"]).is_empty() => true,
         _ if metadata["generateName"].is_string() || metadata["annotations"]["helm.sh/hook"].is_string() => true,
         "jobs" => object["spec"]["ttlSecondsAfterFinished"].is_number() && has_finished(name, object),
         "pods" => runs_once(object),

@@ -406,7 +406,8 @@ fn is_container(name: &Name) -> bool {
 fn collected_again<'d, 'c>(cluster: &Cluster<'_>, deletions: &'d [Deletion<'c>], name: &Name) -> Option<&'d Deletion<'c>> {
     let last = last_of(deletions, name)?;
     let root = &deletions[root_of(deletions, last)];
-    (!cluster.is_live(name) && root.is_routine && !root.owner_uids.is_empty()).then(|| &deletions[last])
+    let is_dependent = !root.owner_uids.is_empty() && (root.is_routine || root.name.resource == CLAIMS);
+    (!cluster.is_live(name) && is_dependent).then(|| &deletions[last])
 }
 
 /// The candidates that need an object which neither stays nor returns, or that need each other.

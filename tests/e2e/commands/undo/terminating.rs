@@ -108,3 +108,12 @@ fn rescued_claim_keeps_only_an_owner_that_returns() {
         }
     }
 }
+
+#[test]
+fn claim_of_a_living_owner_is_no_routine_deletion() {
+    let store = Store::start();
+    store.put("statefulsets/shop/db", json!({}));
+    store.put(CLAIM, owned_by("statefulsets/shop/db"));
+    store.terminate(CLAIM);
+    store.undo("-n shop", CLAIM);
+}
