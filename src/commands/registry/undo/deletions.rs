@@ -40,8 +40,8 @@ pub struct Deletion<'c> {
     pub is_routine: bool,
     /// The object is Helm's newest record of a release, so the release has gone with it.
     pub ends_release: bool,
-    /// The same object has been back since.
-    pub was_undone: bool,
+    /// The revision at which the same object was back, if it has been since.
+    undone_by: Option<i64>,
     /// It is a claim or a Secret, and a newer one with other contents has its name.
     pub is_replaced: bool,
     pub uid: String,
@@ -56,9 +56,14 @@ impl Deletion<'_> {
         self.intact.map_or(self.created, |put| put.until)
     }
 
+    /// Whether the same object has been back since.
+    pub fn was_undone(&self) -> bool {
+        self.undone_by.is_some()
+    }
+
     /// Whether the object is not as it was before.
     pub fn is_open(&self, cluster: &Cluster<'_>) -> bool {
-        !self.was_undone && (self.ended_by.is_none() || self.is_replaced || !cluster.exists(self.name))
+        !self.was_undone() && (self.ended_by.is_none() || self.is_replaced || !cluster.exists(self.name))
     }
 
     /// Whether this object is the namespace, the definition or an owner of `part`.
@@ -97,7 +102,8 @@ pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
                 ));
             }
             if at > 0 {
-                later_identities.push(identity(&cluster.object(name, &generation.puts[0]), &generation.puts[0]));
+                let first = &generation.puts[0];
+                later_identities.push((identity(&cluster.object(name, first), first), first.created));
             }
         }
         deletions[first..].reverse();
@@ -155,7 +161,7 @@ fn mark_replaced(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
             return;
         }
         let is_equal = old.pointer(contents).is_some() && old.pointer(contents) == present.pointer(contents);
-        deletion.is_replaced = !deletion.was_undone && !is_equal && helm_record(name).is_none();
+        deletion.is_replaced = !deletion.was_undone() && !is_equal && helm_record(name).is_none();
     }
 }
 
@@ -164,7 +170,7 @@ fn deletion_of<'c>(
     generation: Generation<'c>,
     since: i64,
     taken_back_by: Option<i64>,
-    later_identities: &[String],
+    later_identities: &[(String, i64)],
 ) -> Option<Deletion<'c>> {
     let Generation { name, puts, gone_by } = generation;
     // This spares decoding most of the store.
@@ -190,6 +196,7 @@ fn deletion_of<'c>(
         return None;
     }
     let intact = puts[..count].last();
+    let returned = intact.and_then(|put| later_identities.iter().rfind(|(later, _)| *later == identity(&object, put)));
     Some(Deletion {
         name,
         created: puts[0].created,
@@ -202,7 +209,7 @@ fn deletion_of<'c>(
         cause: None,
         is_routine: helm_record(name).map_or_else(|| is_routine(name, &object), |_| !ends_release),
         ends_release,
-        was_undone: taken_back_by.is_some() || intact.is_some_and(|put| later_identities.contains(&identity(&object, put))),
+        undone_by: taken_back_by.or(returned.map(|(_, created)| *created)),
         uid: uid(&object).to_owned(),
         owner_uids: items(&object["metadata"]["ownerReferences"]).iter().map(|owner| text(&owner["uid"]).to_owned()).collect(),
         release: release_of(name, &object),
@@ -319,9 +326,9 @@ fn link_causes(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
     let mut causes = Vec::new();
     for (at, effect) in deletions.iter().enumerate() {
         let explains = |link: &Link<'_>, cause: &Deletion<'_>| {
-            // The garbage collector may take any time.
-            let is_over = (cause.was_taken_back || !matches!(link, Link::Owner(_)))
-                && cause.ended_by.is_some_and(|ended_by| cluster.past.clock.has_pause(ended_by, effect.intact_at()));
+            // The garbage collector may take any time, but only while the owner is away.
+            let end = if matches!(link, Link::Owner(_)) { cause.undone_by } else { cause.ended_by };
+            let is_over = end.is_some_and(|end| cluster.past.clock.has_pause(end, effect.intact_at()));
             effect.created <= cause.begun_by && effect.begun_by > cause.intact_at() && !is_over
         };
         let mut candidates = Vec::new();
@@ -335,10 +342,25 @@ fn link_causes(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
                     .filter(|cause| *cause != at && explains(&link, &deletions[*cause])),
             );
         }
-        causes.push(candidates.into_iter().min_by_key(|cause| deletions[*cause].begun_by));
+        candidates.sort_by_key(|cause| deletions[*cause].begun_by);
+        causes.push(candidates);
     }
-    for (at, cause) in causes.into_iter().enumerate() {
-        // Within a gap, each of two deletions can seem to precede the other.
-        deletions[at].cause = cause.filter(|cause| lineage(deletions, *cause).all(|ancestor| ancestor != at));
+    for (at, candidates) in causes.iter().enumerate() {
+        set_cause(deletions, at, candidates.first().copied());
+    }
+    // A deletion that was undone explains a controller's late reaction, but not the effects of the next mistake.
+    for (at, candidates) in causes.iter().enumerate() {
+        let is_outdated = |cause: usize| deletions[cause].undone_by.is_some_and(|back| back <= deletions[at].intact_at());
+        if deletions[at].cause.is_some_and(is_outdated) {
+            let is_next_mistake = |cause: &usize| !is_outdated(*cause) && !deletions[root_of(deletions, *cause)].is_routine;
+            set_cause(deletions, at, candidates.iter().copied().find(is_next_mistake));
+        }
+    }
+}
+
+/// Within a gap, each of two deletions can seem to precede the other, so a `cause` that would close a cycle is ignored.
+fn set_cause(deletions: &mut [Deletion<'_>], effect: usize, cause: Option<usize>) {
+    if cause.is_some_and(|cause| lineage(deletions, cause).all(|ancestor| ancestor != effect)) {
+        deletions[effect].cause = cause;
     }
 }

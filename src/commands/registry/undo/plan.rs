@@ -184,7 +184,7 @@ impl<'c> UndoPlan<'c> {
             self.namespaces.insert(&name.namespace);
             self.last_loss = self.last_loss.max(deletion.begun_by);
             let is_deleted_again = || last_of(deletions, name).is_some_and(|last| deletions[last].since != deletion.since);
-            if deletion.was_undone && is_deleted_again() && cluster.current(name).is_some_and(|now| uid(&now) != deletion.uid) {
+            if deletion.was_undone() && is_deleted_again() && cluster.current(name).is_some_and(|now| uid(&now) != deletion.uid) {
                 self.recreated.insert(name);
             }
             match deletion.ended_by {
@@ -195,7 +195,7 @@ impl<'c> UndoPlan<'c> {
                 },
                 Some(_) if deletion.was_taken_back => _ = states.taken_back.insert(name, deletion),
                 Some(_) if deletion.is_replaced => self.displaced.extend(deletion.intact.map(|put| (name, put))),
-                Some(_) if deletion.was_undone => {
+                Some(_) if deletion.was_undone() => {
                     states.returned.insert(name);
                     states.wanted.extend(collected_again(cluster, deletions, name).map(|again| (name, again)));
                 }

@@ -117,3 +117,25 @@ fn claim_of_a_living_owner_is_no_routine_deletion() {
     store.terminate(CLAIM);
     store.undo("-n shop", CLAIM);
 }
+
+#[test]
+fn deletion_that_was_undone_does_not_explain_the_next() {
+    const OWNER: &str = "statefulsets/shop/db";
+    for (has_pause, is_owner_deleted) in [(false, true), (true, true), (true, false)] {
+        let store = Store::start();
+        store.put(OWNER, json!({}));
+        store.put(CLAIM, owned_by(OWNER));
+        store.delete(OWNER);
+        store.terminate(CLAIM);
+        store.undo("-n shop", &format!("{CLAIM} {OWNER}"));
+        if has_pause {
+            store.pause();
+        }
+        let since = store.server.client().call(&put("tick", "")).revision();
+        if is_owner_deleted {
+            store.delete(OWNER);
+        }
+        store.terminate(CLAIM);
+        store.undo(&format!("--since {since}"), &[CLAIM, OWNER][..1 + usize::from(is_owner_deleted)].join(" "));
+    }
+}
