@@ -12,8 +12,8 @@ use bramble_core::host::{Disk as _, OsDisk, Owner, retry_as_owner};
 use bramble_core::pending_file::{parent, sync_dir};
 
 use crate::board::machine::access::{self, UNUSABLE, check_value};
-use crate::board::machine::mounts::{Mount, Mounts};
-use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, MOUNT_PARENTS};
+use crate::board::machine::mounts::{MOUNT_PARENTS, Mount, Mounts};
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::terminal::{CommandError, Result, failure};
 
 /// The absolute path of `given`, or of a subdirectory of it, for the backups of the service with `config`. It may not exist yet.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bramble_core::backup::Destination;
 use bramble_core::pending_file::parent;
 
-use crate::board::machine::mounts::{Mount, Mounts};
-use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, MOUNT_PARENTS};
+use crate::board::machine::mounts::{MOUNT_PARENTS, Mount, Mounts};
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::terminal::{Result, failure};
 
 /// The results of the command's inspection.

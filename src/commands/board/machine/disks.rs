@@ -7,8 +7,7 @@ use std::{fs, thread};
 
 use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY};
 
-use super::mounts::{Mount, Mounts};
-use super::paths::MOUNT_PARENTS;
+use super::mounts::{MOUNT_PARENTS, Mount, Mounts};
 use crate::terminal::Result;
 
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.

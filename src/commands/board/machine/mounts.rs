@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use super::folder;
-use super::paths::MOUNT_PARENTS;
 use crate::terminal::Result;
+
+/// Where disks are mounted. The unit lets the service write below them.
+pub const MOUNT_PARENTS: [&str; 2] = ["/mnt", "/media"];
 
 /// One line of fstab(5), whose format the kernel's list shares.
 #[derive(Clone, Debug, Default)]

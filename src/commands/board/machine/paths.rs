@@ -10,8 +10,6 @@
 pub const DEFAULT_DATA_DIR: &str = "/var/lib/bramble";
 /// The unit's `ETCD_BACKUP_DEFAULT_DIR`, which systemd creates.
 pub const DEFAULT_BACKUP_DIR: &str = "/var/lib/bramble-backups";
-/// Where disks are mounted. The unit lets the service write below them.
-pub const MOUNT_PARENTS: [&str; 2] = ["/mnt", "/media"];
 /// The owner's variables, to which a new card's commands append. dpkg purges the file.
 pub const OWNERS_VARIABLES: &str = "/etc/default/bramble";
 
