@@ -132,7 +132,9 @@ impl Surveyor {
         for defect in found.iter().filter(|defect| !self.defects.contains(defect)) {
             log::warn!(warning:% = defect; "the backups need attention");
         }
-        BACKUPS.set_defects(found.clone());
+        let volatile = found.iter().find(|defect| matches!(defect, Defect::Volatile(..)));
+        let readable = found.iter().find(|defect| matches!(defect, Defect::Readable(_)));
+        BACKUPS.set_defects(volatile.map(Defect::to_string), readable.map(Defect::to_string));
         self.defects = found;
     }
 

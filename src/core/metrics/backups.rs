@@ -4,7 +4,6 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::text::Text;
-use crate::backup::Defect;
 
 pub(crate) static BACKUPS: BackupMetrics = BackupMetrics(Mutex::new(None));
 
@@ -65,8 +64,10 @@ pub struct BackupStatus {
     pub(crate) bootstrap_keys: Option<Vec<String>>,
     /// Whether that backup carries the key of a CA.
     pub(crate) has_ca: Option<bool>,
-    /// The reasons why the backups do not count.
-    pub(crate) defects: Vec<Defect>,
+    /// If a reboot would lose the backups, a clause with the reason and the remedy.
+    pub(crate) volatile: Option<String>,
+    /// The same if other users can read them.
+    pub(crate) readable: Option<String>,
     /// Problems that do not stop backups.
     pub(crate) warnings: Vec<String>,
     /// The last good backup is dated after the clock, so `age` counts from startup.
@@ -87,11 +88,6 @@ impl BackupStatus {
     /// Whether the destination has not shown how much the backups lack, as after a boot without its disk.
     pub(crate) fn is_loss_unknown(&self) -> bool {
         self.revision.is_none() && self.error.is_some()
-    }
-
-    /// Whether a reboot would lose the backups.
-    pub(crate) fn is_volatile(&self) -> bool {
-        self.defects.iter().any(|defect| matches!(defect, Defect::Volatile(..)))
     }
 }
 
@@ -196,8 +192,11 @@ impl BackupMetrics {
         self.update(|status| status.has_ca = Some(has_ca));
     }
 
-    pub fn set_defects(&self, defects: Vec<Defect>) {
-        self.update(|status| status.defects = defects);
+    pub fn set_defects(&self, volatile: Option<String>, readable: Option<String>) {
+        self.update(|status| {
+            status.volatile = volatile;
+            status.readable = readable;
+        });
     }
 
     pub fn set_warnings(&self, warnings: Vec<String>) {

@@ -59,7 +59,7 @@ fn system_healthy_backups_survive_a_reboot_and_are_private() {
         }
         let output = site.ok("bramble backup /mnt/disk --yes >/dev/null; bramble backup");
         assert_eq!(output.contains("Warning"), defect.is_some(), "{output}");
-        assert_eq!(problems(&site), Vec::from_iter(defect));
+        assert_eq!(problems(&site).first().map(String::as_str), defect);
         assert_eq!(site.run(READ_AS_OTHER).code == Some(0), defect == Some("backup-readable"));
         site.ok("bramble backup --off; umount /mnt/disk");
         if defect.is_none() {

@@ -75,7 +75,7 @@ fn checksum(recipients: &[String]) -> u32 {
 
 impl BackupPlace {
     fn of(status: &BackupStatus) -> BackupPlace {
-        if status.shares_device || status.is_on_system_device || status.is_volatile() {
+        if status.shares_device || status.is_on_system_device || status.volatile.is_some() {
             BackupPlace::OnBoard
         } else if status.error.is_some() {
             BackupPlace::Failing

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::Severity::{Critical, Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, backup_command, client_command, log_command, span};
-use crate::backup::Defect;
 use crate::metrics::BackupStatus;
 use crate::net::tls::Expiry;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
@@ -81,13 +80,10 @@ pub fn backups(health: &Health) -> Vec<Finding> {
     });
     let old = old_backup(backups).into_iter().chain(lagging_log(backups)).map(|finding| finding.run(command("")));
     let incomplete = |warning| Finding::new("backup-attention", Warning, format!("The backups need attention: {warning}."));
-    let unfit = backups.defects.iter().map(|defect| {
-        let id = match defect {
-            Defect::Volatile(..) => "backup-volatile",
-            Defect::Readable(_) => "backup-readable",
-        };
-        Finding::new(id, Warning, format!("The backups are not safe, because {defect}. The next backup checks that again."))
-            .run(command(""))
+    let defects = [("backup-volatile", &backups.volatile), ("backup-readable", &backups.readable)];
+    let unfit = defects.into_iter().filter_map(|(id, defect)| {
+        let message = format!("The backups are not safe, because {}. The next backup checks that again.", defect.as_ref()?);
+        Some(Finding::new(id, Warning, message).run(command("")))
     });
     failing.into_iter().chain(old).chain(unfit).chain(backups.warnings.iter().map(incomplete)).collect()
 }

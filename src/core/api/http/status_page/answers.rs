@@ -78,7 +78,7 @@ fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let backups = match &health.backups {
         _ if health.voters().count() > 1 => return answer(Failing, "Unknown", "No other member is working."),
         None => return answer(Degraded, "Everything", "Backups are off."),
-        Some(backups) if backups.is_volatile() => return answer(Degraded, "Everything", "A reboot would lose the backups."),
+        Some(backups) if backups.volatile.is_some() => return answer(Degraded, "Everything", "A reboot would lose the backups."),
         Some(backups) if backups.shares_device => return answer(Degraded, "Everything", "The backups are on the same card."),
         Some(backups) if backups.is_loss_unknown() => {
             return answer(Degraded, "Unknown", "No backup has been found since the start.");

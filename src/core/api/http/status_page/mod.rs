@@ -206,7 +206,7 @@ impl MemberStatus {
     fn unsaved_summary(&self) -> Option<(&'static str, String)> {
         let backups = self.health.backups.as_ref().filter(|backups| backups.log.is_some() || backups.unsaved_revisions > 0)?;
         let loss = match self.unsaved_work() {
-            _ if backups.is_volatile() => "everything after a reboot".to_owned(),
+            _ if backups.volatile.is_some() => "everything after a reboot".to_owned(),
             _ if backups.revision.is_none() && !backups.is_store_empty => "an unknown amount".to_owned(),
             None => "nothing".to_owned(),
             Some(time) => format!("the changes of the last {}", span(time)),
