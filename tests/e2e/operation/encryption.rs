@@ -115,3 +115,13 @@ fn system_new_card_does_not_return_to_a_replaced_key() {
     site.run_on(3, &format!("bramble backup {flag} --yes")).success();
     until("the warning to end", || site.problems(1).iter().all(|finding| finding.id != "backup-keys-differ").then_some(()));
 }
+
+#[test]
+fn system_restore_with_a_replaced_key_does_not_resume_with_it() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let older =
+        site.ok(&format!("bramble backup /mnt/usb {} >/dev/null; ls /mnt/usb/bramble/*.age | tail -n 1", hand_out_key(&site)));
+    site.ok(&format!("bramble put later 1; bramble backup --recipient {LOST_KEY}"));
+    wipe_card(&site, 1);
+    site.prints(&format!("bramble restore --yes --identity key.txt {older}"), &["Backups stay on this card", "--recipient"]);
+}

@@ -37,5 +37,9 @@ pub fn of_newest(
         return Encryption::Off;
     };
     let headers = read_headers(&timeline.destination, file, identities).unwrap_or_default();
+    // The identities then open only older backups, so the owner may have replaced them.
+    if file.name != chosen.name && headers.lineage.is_none() && headers.attachments.is_empty() {
+        return Encryption::UnknownRecipients;
+    }
     of_backup(&headers.attachments, true, identities)
 }
