@@ -23,6 +23,15 @@ macro_rules! println_escaped {
     };
 }
 
+/// Like `println_escaped!`, for a routine step, which a command on many boards would repeat for each.
+macro_rules! println_detail {
+    ($($text:tt)*) => {
+        if $crate::terminal::progress::shows_details() {
+            println_escaped!($($text)*)
+        }
+    };
+}
+
 mod error;
 mod exit;
 pub mod progress;

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::io::{IsTerminal, Write, stderr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -46,6 +47,18 @@ pub fn with_progress<T>(work: impl FnOnce(Progress<'_>) -> T) -> T {
 /// Runs `work`, which reports no progress. A terminal shows `step` and the elapsed time meanwhile.
 pub fn with_elapsed<T>(step: &str, work: impl FnOnce() -> T) -> T {
     if stderr().is_terminal() { with_line(step, |_| work()) } else { work() }
+}
+
+static SHOWS_DETAILS: AtomicBool = AtomicBool::new(true);
+
+/// Leaves the routine steps out from now on. This process is a part of another machine's command, which reports the progress.
+pub fn omit_details() {
+    SHOWS_DETAILS.store(false, Ordering::Relaxed);
+}
+
+/// Whether `println_detail!` prints.
+pub fn shows_details() -> bool {
+    SHOWS_DETAILS.load(Ordering::Relaxed)
 }
 
 /// The progress of a loop that polls, and prints other lines meanwhile.

@@ -299,6 +299,7 @@ check_section() {
         check_finds_damage .db.gz
         on pi1 'sudo bramble backup'
         ;;
+    'guide#Form the cluster') (($(wc -l <"$box/output") <= 32)) || fail_with_output "this should print about 30 lines" ;;
     'guide#Start k3s on the new boards')
         as_root pi2 install -D /etc/debian_version $VOLUME_FILE
         repeat_on pi2 'Back the files up every night'

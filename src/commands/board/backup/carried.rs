@@ -119,8 +119,8 @@ pub fn report(dirs: &DataDir) {
     let places = PLACES.into_iter().filter(|place| copy.iter().any(|file| file.path().starts_with(place)));
     match places.collect::<Vec<_>>().join(" and ").as_str() {
         "" => println_escaped!("No k3s token or kubeadm PKI was found, so the backups carry none of Kubernetes's keys."),
-        _ if K3sRecord::find(&copy).is_some() => println_lossy!("The backups carry k3s's token, keys, version and settings."),
-        places => println_lossy!("The backups carry {places}."),
+        _ if K3sRecord::find(&copy).is_some() => println_detail!("The backups carry k3s's token, keys, version and settings."),
+        places => println_detail!("The backups carry {places}."),
     }
 }
 

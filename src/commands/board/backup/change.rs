@@ -15,6 +15,7 @@ use crate::board::machine::access;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::{Service, Unit};
+use crate::terminal::progress::shows_details;
 use crate::terminal::{Result, failure};
 
 /// New settings that have been checked, but not written.
@@ -130,9 +131,9 @@ impl Change {
         carried::report(&service.config.dirs());
         match self.recipients.is_empty() {
             false => {
-                println_escaped!("This board encrypts them. Keep the secret key off this board: no restore works without it.")
+                println_detail!("This board encrypts them. Keep the secret key off this board: no restore works without it.")
             }
-            true => println_escaped!("They are not encrypted, and hold every Secret. To encrypt them, add --recipient."),
+            true => println_detail!("They are not encrypted, and hold every Secret. To encrypt them, add --recipient."),
         }
         warn_of_shared_device(destination, &service.config.data_dir);
     }
@@ -162,6 +163,8 @@ pub fn warn_of_shared_device(destination: &Destination, data_dir: &Path) {
 /// Has the running member take a backup.
 pub fn back_up(service: &Service) -> Result<()> {
     let result = request_backup(&service.config.data_dir).map_err(|fault| failure(format!("the backup failed: {fault}")))?;
-    println_escaped!("Backup: {result}");
+    if shows_details() || result.contains("Warning: ") {
+        println_escaped!("Backup: {result}");
+    }
     Ok(())
 }

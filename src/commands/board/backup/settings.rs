@@ -93,7 +93,7 @@ impl BackupSettings {
 
     /// Restarts the service with these settings, and keeps them if `prove` succeeds. The caller has considered the quorum.
     pub fn apply(&self, service: &Service, prove: &dyn Fn() -> Result<()>) -> Result<()> {
-        println_lossy!("Restarting bramble.service with the new settings.");
+        println_detail!("Restarting bramble.service with the new settings.");
         let outcome = self.write(&TRIAL).and_then(|()| restart(service)).and_then(|()| prove());
         if let Err(error) = outcome {
             return Err(error.outcome(match revert(service) {

@@ -38,7 +38,7 @@ pub fn ensure_user(preferred_id: Option<u32>) -> Result<Owner> {
     if !output.status.success() {
         return Err(failure(format!("cannot create the user {USER}: {}", String::from_utf8_lossy(&output.stderr).trim())));
     }
-    println_lossy!("Created the system user {USER}, which owns the service's files.");
+    println_detail!("Created the system user {USER}, which owns the service's files.");
     find_user()?.ok_or_else(|| failure(format!("cannot find the ids of the user {USER}")))
 }
 

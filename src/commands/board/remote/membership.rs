@@ -240,7 +240,7 @@ pub type NextStep<'a> = dyn Fn(&[Member]) -> Result<Option<MemberChange>> + 'a;
 /// Reports a step before its first attempt. Fails if it would remove a running member.
 fn announce(step: &MemberChange) -> Result<()> {
     match step {
-        MemberChange::SetPeerUrl(id, url) => println_escaped!("Changing the peer URL of member {id:x} to {url}."),
+        MemberChange::SetPeerUrl(id, url) => println_detail!("Changing the peer URL of member {id:x} to {url}."),
         MemberChange::Remove(member) => {
             let Member { id, name, peer_ur_ls, .. } = &**member;
             if peer_ur_ls.iter().any(|url| Url::parse(url).is_ok_and(|url| is_listening(&url.host) == Ok(true))) {
@@ -249,8 +249,8 @@ fn announce(step: &MemberChange) -> Result<()> {
             println_escaped!("Removing the dead member {name} ({id:x}).");
         }
         MemberChange::Dismiss(member) => println_escaped!("Removing the member {} ({:x}).", member.name, member.id),
-        MemberChange::AddLearner(url) => println_escaped!("Adding {url} to the cluster."),
-        MemberChange::Promote(_) => println_lossy!("Waiting until the new member has copied the data."),
+        MemberChange::AddLearner(url) => println_detail!("Adding {url} to the cluster."),
+        MemberChange::Promote(_) => println_detail!("Waiting until the new member has copied the data."),
     }
     Ok(())
 }

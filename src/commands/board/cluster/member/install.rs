@@ -33,6 +33,7 @@ use crate::board::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::board::remote::membership::{self, Others, Quorum};
 use crate::board::remote::probe;
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
+use crate::terminal::progress::omit_details;
 use crate::terminal::{ADD_YES, CommandError, Question, Result, failure, misuse, warn};
 
 /// The flags of the command.
@@ -69,6 +70,9 @@ pub fn run(dir: &str, options: &InstallArgs, invocation: &Invocation) -> Result<
     let board = check_folder(path, options).map_err(CommandError::unchanged)?.board;
     let removals: String = options.remove.iter().map(|name| format!(" --remove {}", shell_argument(name))).collect();
     let by_hand = format!("sudo bramble cluster install {}{removals}", location_word(dir));
+    if !is_by_hand(path, &board) {
+        omit_details();
+    }
     let line = if is_by_hand(path, &board) { by_hand } else { "bramble cluster sync --ssh".into() };
     operation::run(Kind::Install, Some(line), invocation, |operation| install(path, options, operation))
 }

@@ -25,7 +25,7 @@ const RENEW_DEADLINE: &str = "leader-elect-renew-deadline";
 pub const RETRY_PERIOD: &str = "leader-elect-retry-period";
 /// The price of [`DEADLINES`], for a plan.
 pub const ELECTIONS_NOTICE: &str =
-    "k3s's elections get 30 s leases, to outlast a slow card. A dead server's controllers then move 15 s later.";
+    "k3s's elections get 30 s leases for slow cards, so a dead server's controllers move 15 s later.";
 
 /// The members that a server connects to.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -67,7 +67,7 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
     }
     if texts != drop_in.texts {
         folder::write(Path::new(RESTART_MARKER), "")?;
-        println_escaped!("Writing k3s's datastore settings to {}.", path.display());
+        println_detail!("Writing k3s's datastore settings to {}.", path.display());
     }
     drop_in.write(&texts)?;
     if Path::new(RESTART_MARKER).exists()

@@ -22,6 +22,7 @@ use crate::board::machine::folder;
 use crate::board::machine::service::encryption::{Encryption, Inheritance};
 use crate::board::machine::service::{Restart, Service};
 use crate::board::operation::Operation;
+use crate::terminal::progress::omit_details;
 use crate::terminal::{Plan, Result, failure, warn};
 
 const CA_VARIABLE: &str = "AWS_CA_BUNDLE";
@@ -113,6 +114,7 @@ impl SharedDestination {
 
 /// Gives this member the settings that it lacks.
 pub fn accept(invitation: &Invitation, terms: &Terms, operation: &Operation) -> Result<Accepted> {
+    omit_details();
     let service = &Service::inspect()?;
     let (_, board) = service.boards.as_ref().ok_or_else(|| failure("this board has not joined the cluster"))?;
     let scratch = tempfile::tempdir_in("/run").map_err(|error| Fault::io("create a directory in", Path::new("/run"), &error))?;
@@ -254,7 +256,7 @@ fn point_at_cluster(was_server: bool) -> Result<()> {
     // Only `k3s.service` gets the variables, and some playbooks start k3s in another unit. An agent would exit on the file.
     let needs_file = was_server || drop_in.has_server_settings();
     if needs_file && !drop_in.has_server_settings() {
-        println_escaped!("Moving k3s's datastore settings to {}.", drop_in.path.display());
+        println_detail!("Moving k3s's datastore settings to {}.", drop_in.path.display());
     }
     drop_in.write(&if needs_file { drop_in.with_folder()? } else { drop_in.with_folder_variables()? })
 }

@@ -173,7 +173,7 @@ impl Service {
         let was_running = self.is_running();
         self.start_in_background()?;
         if !was_running {
-            println_lossy!("Starting bramble.service. For its progress, {SEE_LOG}.");
+            println_detail!("Starting bramble.service. For its progress, {SEE_LOG}.");
         }
         let start = Instant::now();
         loop {

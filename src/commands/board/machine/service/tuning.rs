@@ -44,8 +44,8 @@ const LOW_WEAR: &str = include_str!("low_wear.env");
 /// The WAL looks at the mount options when it opens a file, so the remount comes first.
 pub const LAZYTIME: &str = "[Unit]\nWants=bramble-lazytime.service\nAfter=bramble-lazytime.service\n";
 /// The line of a plan that gives [`LAZYTIME`] to a member of a cluster.
-pub const LAZYTIME_NOTICE: &str = "A member's ext4 file system gets lazytime, which spares its card. Every write stays synced, but a power cut can \
-    lose recent file times. To decline, first run on its board: sudo systemctl mask bramble-lazytime";
+pub const LAZYTIME_NOTICE: &str = "A member's ext4 gets lazytime, which spares its card. Writes stay synced, but a power cut can lose \
+    recent file times. To decline, first run on its board: sudo systemctl mask bramble-lazytime";
 
 /// The contents of the drop-in. The default stands for a service without one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

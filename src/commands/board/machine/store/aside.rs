@@ -39,7 +39,10 @@ pub fn move_aside(data_dir: &Path, wal_dir: Option<&Path>, kind: Aside) -> Resul
     };
     let moved = if DataDir::at(data_dir).member.exists() { Some(move_member(data_dir, label)?) } else { None };
     if let Some(target) = &moved {
-        println_escaped!("Moved the {label} store to {}.", target.display());
+        match kind {
+            Aside::Old => println_escaped!("Moved the old store to {}.", target.display()),
+            Aside::Unused => println_detail!("Moved the unused store to {}.", target.display()),
+        }
         // The old store needs its token, if there is one. A link takes no space, and the original is only ever replaced.
         _ = fs::hard_link(DataDir::at(data_dir).carried_files(), DataDir::at(target).carried_files());
     }
