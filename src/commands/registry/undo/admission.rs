@@ -44,12 +44,14 @@ pub struct Candidate<'c> {
     pub addresses: Vec<Address>,
     /// It cannot be decrypted, so its owners are unknown.
     pub is_opaque: bool,
+    /// The key is deleted instead of written.
+    pub is_removal: bool,
 }
 
 impl<'c> Candidate<'c> {
     /// A change of the existing value `put`, which needs nothing.
     pub fn over(put: &'c Version, edited: Option<Vec<u8>>) -> Candidate<'c> {
-        Candidate { put, edited, needs: Vec::new(), addresses: Vec::new(), is_opaque: false }
+        Candidate { put, edited, needs: Vec::new(), addresses: Vec::new(), is_opaque: false, is_removal: false }
     }
 }
 
@@ -111,6 +113,7 @@ impl<'a, 'c> Admission<'a, 'c> {
             needs: self.needs(name, &object)?,
             addresses: Vec::new(),
             is_opaque: object.is_null(),
+            is_removal: false,
         };
         let edited = match name.resource.as_str() {
             "jobs" if !has_finished(name, &object) => return Err(UNFINISHED.to_owned()),

@@ -7,7 +7,7 @@ use bramble_core::host::system_time;
 
 use super::super::decode::decode;
 use super::super::fields::{text, time};
-use super::super::lifecycle::{has_changed, helm_record, is_reclaimed, is_terminating};
+use super::super::lifecycle::{has_changed, helm_record, is_namespace_default, is_reclaimed, is_terminating};
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name};
 use super::super::past::Version;
 use super::addresses::{RANGES, allocate};
@@ -66,6 +66,8 @@ pub struct UndoPlan<'c> {
     pub retentions: Vec<Step<'c>>,
     /// The terminating objects to take back. Nothing is created until there are none.
     pub rescues: Vec<Step<'c>>,
+    /// The blank default ServiceAccounts that a rescued namespace has got during this undo, in the place of deleted ones.
+    stand_ins: Vec<Step<'c>>,
     /// The changed bitmaps of the allocators.
     allocations: Vec<Step<'c>>,
     /// The objects to create, in order.
@@ -107,6 +109,7 @@ impl<'c> UndoPlan<'c> {
         let candidates = plan.admit(cluster, deletions, mistake, &states);
         plan.add_steps(cluster, candidates);
         plan.add_allocations(cluster);
+        plan.add_stand_ins(cluster, mistake);
 
         let owners = BTreeSet::from_iter(states.wanted.values().flat_map(|deletion| &deletion.owner_uids));
         plan.needs_restart = !plan.rescues.is_empty()
@@ -125,6 +128,10 @@ impl<'c> UndoPlan<'c> {
     pub fn next_writes(&self, phase: Phase) -> (&[Step<'c>], &[Step<'c>]) {
         if phase == Phase::Rescue || !self.retentions.is_empty() || !self.rescues.is_empty() {
             return (&self.retentions, &self.rescues);
+        }
+        // A running controller would create them again at once.
+        if phase == Phase::Create && !self.stand_ins.is_empty() {
+            return (&self.stand_ins, &[]);
         }
         let are_gates_due = phase == Phase::All && self.ungated == 0 && self.without_pods.is_empty();
         (&self.allocations, if are_gates_due { &self.steps } else { &self.steps[..self.ungated] })
@@ -383,6 +390,17 @@ impl<'c> UndoPlan<'c> {
             .entry(refusal)
             .or_default()
             .push(Omission { name: deletion.name, exportable_at: exportable.map(|put| put.until) });
+    }
+
+    fn add_stand_ins(&mut self, cluster: &'c Cluster<'c>, mistake: &Mistake) {
+        for &name in &self.replaced {
+            if let Some(put) = cluster.past.versions.current(name)
+                && put.created > mistake.undone_from
+                && is_namespace_default(name, &cluster.object(name, put))
+            {
+                self.stand_ins.push(Step { name, candidate: Candidate { is_removal: true, ..Candidate::over(put, None) } });
+            }
+        }
     }
 
     fn add_allocations(&mut self, cluster: &'c Cluster<'c>) {

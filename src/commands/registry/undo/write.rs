@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bramble_core::host::system_time;
 use bramble_core::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use bramble_core::pb::etcdserverpb::request_op::Request;
-use bramble_core::pb::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest, TxnResponse};
+use bramble_core::pb::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
 
 use super::super::names::{NAMESPACES, Name};
 use super::admission::Need;
@@ -133,6 +133,11 @@ fn transaction(cluster: &Cluster<'_>, Step { name, candidate }: &Step<'_>) -> Tx
             }
             _ => guard(needed, CompareTarget::Version, CompareResult::Greater, TargetUnion::Version(0)),
         });
+    }
+    if candidate.is_removal {
+        let delete = DeleteRangeRequest { key: key(name).into(), ..DeleteRangeRequest::default() };
+        let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
+        return TxnRequest { compare, success, failure: Vec::new() };
     }
     let value = candidate.edited.clone().unwrap_or_else(|| cluster.bytes(candidate.put));
     guarded_put(compare, &key(name), value)

@@ -113,3 +113,19 @@ fn workload_without_pods_is_no_success_while_kubernetes_is_stopped() {
     store.create_pod();
     assert_says(&store.run("undo -n shop --yes").success(), &["Nothing is left"]);
 }
+
+#[test]
+fn default_account_of_a_rescued_namespace_replaces_a_blank_one() {
+    const ACCOUNT: &str = "serviceaccounts/shop/default";
+    let store = Store::with_election();
+    store.put(LEASE, json!({"spec": {"holderIdentity": "pi1", "leaseDurationSeconds": 8, "renewTime": store.now()}}));
+    store.put(ACCOUNT, json!({"imagePullSecrets": [{"name": "registry"}]}));
+    let before = store.get(ACCOUNT);
+    store.terminate("namespaces/shop");
+    store.delete(ACCOUNT);
+    let undo = store.undo_until("to exit");
+    store.put(ACCOUNT, json!({"metadata": {"uid": "blank"}}));
+    store.create_pod();
+    store.collect_garbage(undo).success();
+    assert_eq!(store.get(ACCOUNT), before);
+}
