@@ -108,7 +108,9 @@ task_revoke() {
     said 'bramble cluster replace pi3'
     check_rejected stolen pi1 pi2
     set_up pi3
-    on laptop 'bramble cluster replace pi3 --ssh'
+    # Only pi1 has a disk, which the command cannot know.
+    fails laptop 'bramble cluster replace pi3 --ssh' 'Mount its backup disk'
+    on laptop 'bramble cluster replace pi3 --ssh --yes'
     join_k3s pi3
     check_rejected stolen pi3
     check_healthy
@@ -117,7 +119,7 @@ task_revoke() {
 task_old_directory() {
     on laptop 'rm -r bramble-cluster; mv old-copy bramble-cluster'
     set_up pi2
-    on laptop 'bramble cluster replace pi2 --ssh'
+    on laptop 'bramble cluster replace pi2 --ssh --yes'
     join_k3s pi2
     check_rejected stolen pi2
     on laptop 'bramble cluster renew --ssh'
@@ -183,7 +185,7 @@ task_every_card_new() {
     mount_disk pi1 usb
     on pi1 'sudo bramble restore /mnt/usb --yes'
     check_token pi1
-    rehearsed laptop 'bramble cluster sync --ssh'
+    rehearsed laptop 'bramble cluster sync --ssh --yes'
     for board in "${members[@]}"; do
         on "$board" 'sudo k3s install'
     done
