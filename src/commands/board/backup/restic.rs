@@ -6,9 +6,7 @@ use std::process::{Command, Stdio};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bramble_core::error::Fault;
 use bramble_core::ext::ConfigExt as _;
-use bramble_core::pending_file::parent;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::change::back_up;
@@ -29,19 +27,18 @@ pub fn back_up_volumes() -> Result<()> {
     access::check_is_root("only root can read the volumes")?;
     let service = Service::inspect()?;
     let settings = Installation::read()?.settings;
-    check_volumes_are_mounted(&settings)?;
+    // restic would save a link, and not its target.
+    let dir = storage::resolve(&storage::volumes_dir(&settings));
+    check_volumes_are_mounted(&dir, &settings)?;
     let restic = Restic { repository: repository(&service)?, password: Path::new(PASSWORD) };
     if !restic.password.exists() {
         create_password(&restic.repository)?;
         println_lossy!("Created {PASSWORD}. Keep a copy away from this board, because nothing else opens the repository.");
         carried::refresh_or_warn(&service.config.dirs(), None);
         service.config.backups.iter().try_for_each(|_| back_up(&service))?;
-    } else if !restic.opens()? {
-        // restic refuses to overwrite a repository.
-        restic.run(&["init"]).map_err(|error| error.remedy(format!("If the repository exists, {PASSWORD} does not open it")))?;
+    } else {
+        restic.open_or_create(&format!("{PASSWORD} does not open it"))?;
     }
-    // restic would save a link, and not its target.
-    let dir = storage::resolve(&storage::volumes_dir(&settings));
     if !volumes::has_entries(&dir) {
         println_escaped!("{} has no volumes to back up.", dir.display());
         return Ok(());
@@ -53,14 +50,13 @@ pub fn back_up_volumes() -> Result<()> {
 }
 
 /// A missing disk must not pass for a board without volumes.
-fn check_volumes_are_mounted(settings: &Settings) -> Result<()> {
-    let dir = storage::resolve(&storage::volumes_dir(settings));
+fn check_volumes_are_mounted(dir: &Path, settings: &Settings) -> Result<()> {
     let current = Mounts::current()?;
     let configured = Mounts::configured()?;
     let unmounted = configured
-        .above(&dir)
+        .above(dir)
         .map(|mount| mount.point.clone())
-        .find(|point| current.above(&dir).all(|mount| mount.point != *point));
+        .find(|point| current.above(dir).all(|mount| mount.point != *point));
     match unmounted.or_else(|| storage::links(settings).into_values().find(|target| !target.exists())) {
         Some(place) => {
             Err(failure(format!("the volumes are below {}, which is missing", place.display())).hint("mount its disk"))
@@ -89,16 +85,8 @@ fn create_password(repository: &OsString) -> Result<()> {
         folder::write_private(&candidate, &(BASE64_STANDARD.encode(secret) + "\n"))?;
     }
     let restic = Restic { repository: repository.clone(), password: &candidate };
-    if !restic.opens()? {
-        restic
-            .run(&["init"])
-            .map_err(|error| error.remedy(format!("If the repository exists, put its password in {PASSWORD}")))?;
-    }
-    let password = Path::new(PASSWORD);
-    if !parent(password).exists() {
-        std::fs::create_dir_all(parent(password)).map_err(|error| Fault::io("create", parent(password), &error))?;
-    }
-    folder::write_private(password, &folder::read(&candidate)?)?;
+    restic.open_or_create(&format!("put its password in {PASSWORD}"))?;
+    folder::write_private(Path::new(PASSWORD), &folder::read(&candidate)?)?;
     folder::remove(&candidate).map(drop)
 }
 
@@ -109,8 +97,12 @@ struct Restic<'a> {
 }
 
 impl Restic<'_> {
-    fn opens(&self) -> Result<bool> {
-        succeeds(self.command(&["--no-lock", "cat", "config"]).stdout(Stdio::null()).stderr(Stdio::null()))
+    /// restic refuses to overwrite a repository. `if_existing` ends the remedy for that case.
+    fn open_or_create(&self, if_existing: &str) -> Result<()> {
+        if succeeds(self.command(&["--no-lock", "cat", "config"]).stdout(Stdio::null()).stderr(Stdio::null()))? {
+            return Ok(());
+        }
+        self.run(&["init"]).map_err(|error| error.remedy(format!("If the repository exists, {if_existing}")))
     }
 
     fn run(&self, arguments: &[&str]) -> Result<()> {
