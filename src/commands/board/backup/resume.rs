@@ -6,7 +6,7 @@ use bramble_core::backup::{BackupFile, Destination};
 use bramble_core::escape::shell_word;
 
 use super::change::Change;
-use super::settings;
+use super::{installed_destination, settings};
 use crate::board::description::BackupTarget;
 use crate::board::machine::access::check_can_enter;
 use crate::board::machine::disks;
@@ -36,7 +36,7 @@ impl Place {
     /// Prefers the bucket of a `peer`, then a disk with backups under this board's names, `members`, and then the peer's directory.
     pub fn find(service: &Service, members: &[String], peer: Option<Destination>) -> Result<Place> {
         if !service.has_default_backups() && !settings::is_first_trial() {
-            return Ok(Place::Settled(service.config.backups.as_ref().map(Destination::of)));
+            return Ok(Place::Settled(installed_destination(service)));
         }
         Ok(match (peer, find_on_disks(members)?) {
             (Some(destination @ Destination::Bucket(_)), _) => Place::Found { destination, is_encrypted: false },

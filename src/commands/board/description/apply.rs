@@ -378,7 +378,7 @@ impl Files {
 /// The warning if the installed k3s is not the one that the state had. It would start on that state at once.
 fn other_installation(service: &Service, description: &Description) -> Option<String> {
     let recorded = description.k3s.as_ref()?;
-    let installed = K3sRecord::of(&Installation::read().ok().filter(|k3s| k3s.unit.is_some())?, service);
+    let installed = K3sRecord::installed(service)?;
     match (&recorded.k3s_version, &installed.k3s_version) {
         (Some(then), Some(now)) if then != now => Some(format!(
             "Warning: this state is from k3s {then}, but {now} is installed. First run `sudo systemctl stop k3s`. The last lines will \

@@ -86,6 +86,11 @@ impl K3sRecord {
         }
     }
 
+    /// Describes this board's server, if it has a unit and its settings can be read.
+    pub fn installed(service: &Service) -> Option<K3sRecord> {
+        Installation::read().ok().filter(|k3s| k3s.unit.is_some()).map(|k3s| K3sRecord::of(&k3s, service))
+    }
+
     /// The record among `files`, if there is one of this format.
     pub fn find(files: &[Attachment]) -> Option<K3sRecord> {
         let file = files.iter().find(|file| file.path() == Path::new(PATH))?;

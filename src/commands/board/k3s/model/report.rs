@@ -189,7 +189,7 @@ pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
 
 /// Prints how to install k3s as `record` describes it, unless it is installed in that way.
 pub fn print_installer_step(record: Option<&K3sRecord>, service: &Service) {
-    let installed = Installation::read().ok().filter(|k3s| k3s.unit.is_some()).map(|k3s| K3sRecord::of(&k3s, service));
+    let installed = K3sRecord::installed(service);
     print_lines("", prerequisites::missing(record));
     match (record, installed) {
         (Some(record), None) => println_escaped!("Then install k3s as it was: {}", installer::line(record)),
