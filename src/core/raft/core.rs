@@ -236,7 +236,7 @@ impl Core {
             conf,
             log,
             timer,
-            failover: Failover::default(),
+            failover: Failover::restarted(hard_state.term),
             forwarded,
             removed: false,
             submitted_hard_state: hard_state,

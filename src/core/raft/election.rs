@@ -280,6 +280,10 @@ impl Core {
 
     /// Handles a PreVote request. Changes neither the term, the vote nor the election timer (thesis §9.6).
     fn handle_prevote(&mut self, from: MemberId, term: Term, last: LogId) {
+        // A leader asks for the next term only after it has stepped down. Its heartbeats may have waited in a queue since then.
+        if self.leader() == Some(from) && term > self.term {
+            self.set_role(Role::Follower { leader: None });
+        }
         if self.in_leader_lease() {
             return;
         }

@@ -35,6 +35,12 @@ impl Core {
         }
     }
 
+    /// Applies the early election's tie-break from now on, although this member sends nothing before [`Core::hasten_election`].
+    /// Two members that meet again may each have a PreVote waiting for the other.
+    pub(crate) fn expect_rivals(&mut self) {
+        self.failover.is_active = true;
+    }
+
     /// Advances an early election; does nothing while a leader is known. Call it at a short interval.
     /// It starts a PreVote, or repeats the requests that have no response, since a voter ignores them
     /// until it suspects the leader too.

@@ -81,6 +81,11 @@ impl Failover {
         Failover { last: Leadership { term, leader: Some(leader) }, ..Failover::default() }
     }
 
+    /// The state after a restart in `term`. A vote from before the restart is no reason to wait for its candidate.
+    pub(super) fn restarted(term: Term) -> Failover {
+        Failover { last: Leadership { term, leader: None }, ..Failover::default() }
+    }
+
     /// Returns to the ordinary rules, because the election timer has expired.
     pub(super) fn on_timeout(&mut self) {
         *self = Failover { last: self.last, ..Failover::default() };

@@ -34,7 +34,12 @@ impl PeerLinks {
         let links = Links::new(identity, context, Arc::new(Inbound(own.clone())));
         links.set_abandoned(&own.abandoned_members());
         let dialed = own.clone();
-        links.observe_dials(Box::new(move |member| dialed.on_dialed(member)));
+        links.observe_dials(Box::new(move |member, is_admitted| {
+            dialed.on_dialed(member);
+            if is_admitted {
+                dialed.on_peer_up(member);
+            }
+        }));
         let _health_poll = links.executor().spawn(poll_members(own.clone(), links.clone(), timers));
         PeerLinks { links, own: own.clone(), configured, _health_poll }
     }

@@ -97,6 +97,8 @@ pub(super) enum Input {
     Dialed(MemberId),
     /// Another member reports that this member has been removed.
     Removed,
+    /// Another member has connected, and was admitted.
+    PeerUp(MemberId),
     /// The connection to another member indicates that its process has exited.
     PeerDown(MemberId),
     /// A complete snapshot has been received, with the Raft message that announced it.

@@ -312,6 +312,11 @@ impl Stepped {
     }
 }
 
+/// Tells the member of `handle` that `peer` has connected, as the transport does.
+pub fn on_peer_up(handle: &Handle, peer: MemberId) {
+    handle.on_peer_up(peer);
+}
+
 impl Drop for Stepped {
     /// Queued inputs may keep files open that the next start of this member needs.
     fn drop(&mut self) {

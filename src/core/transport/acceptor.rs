@@ -61,10 +61,14 @@ impl Shared {
             Some(Err(why)) => return self.warn_throttled(&address, &format!("peer handshake failed: {why}")),
             None => return log::debug!(address:% = address; "peer handshake timed out"),
         };
-        if hello.lane == Lane::Urgent && hello.from.cluster == self.own.cluster {
-            self.dial_observer.get().inspect(|observer| observer(hello.from.member));
+        let checked = self.check(&hello);
+        if hello.lane == Lane::Urgent
+            && hello.from.cluster == self.own.cluster
+            && let Some(observer) = self.dial_observer.get()
+        {
+            observer(hello.from.member, checked.is_ok());
         }
-        if let Err(refusal) = self.check(&hello) {
+        if let Err(refusal) = checked {
             let reason = self.describe_refusal(&hello, refusal);
             self.warn_throttled(&address, &format!("refused a connection from member {}: {reason}", hello.from.member));
             let _ = write_frame(&mut stream, handshake::REFUSED, &refusal).await;

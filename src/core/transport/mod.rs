@@ -159,7 +159,7 @@ struct Shared {
     dial_observer: OnceLock<DialObserver>,
 }
 
-type DialObserver = Box<dyn Fn(MemberId) + Send + Sync>;
+type DialObserver = Box<dyn Fn(MemberId, bool) + Send + Sync>;
 
 #[derive(Default)]
 struct Members {
@@ -233,7 +233,7 @@ impl Links {
         self.0.members().abandoned = abandoned.iter().copied().collect();
     }
 
-    /// Passes each member of this cluster that opens its urgent lane to `observer`, even if the handshake then refuses it.
+    /// Passes each member of this cluster that opens its urgent lane to `observer`, and whether the handshake admits it.
     pub(crate) fn observe_dials(&self, observer: DialObserver) {
         self.0.dial_observer.get_or_init(|| observer);
     }

@@ -149,6 +149,58 @@ fn leader_that_resumes_during_the_election_leaves_no_long_gap() {
     }
 }
 
+/// The leader has stepped down, and its early election may have ended. For odd seeds, only it has the last entry.
+#[test]
+fn returning_follower_completes_a_quorum_at_once() {
+    for seed in 1..=8 {
+        let mut world = World::settled_with(seed, 3);
+        let leader = world.leader();
+        let followers = world.followers();
+        let term = Term(world.highest_term());
+        followers.iter().for_each(|id| world.end(*id, true));
+        if seed % 2 == 1 {
+            world.request(0, leader, Operation::Put { key: "k1".into(), lease: 0 }).unwrap();
+        }
+        world.pass((10 + 3 * seed) * SECOND);
+        world.after(0, SimEvent::Start(followers[0]));
+        world.wait_until(SECOND, |world| world.running().len() == 2);
+        // This heartbeat has waited in the transport's queue.
+        let from = world.machines[&leader].member.unwrap();
+        let to = world.machines[&followers[0]].member.unwrap();
+        world.deliver(Message { from, to, term, body: Body::Heartbeat { commit: Index(0), round: 0 } }).unwrap();
+        world.wait_until(450 * MILLI, |world| !world.leaders().is_empty());
+        world.pass(SECOND);
+        world.put(followers[0]);
+    }
+}
+
+#[test]
+fn second_board_after_a_power_cut_completes_a_quorum_at_once() {
+    for (seed, (first, second)) in (1..).zip([(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)]) {
+        let mut world = World::settled_with(seed, 3);
+        world.put(first);
+        (1..=3).for_each(|id| world.end(id, true));
+        world.after(0, SimEvent::Start(first));
+        world.pass(20 * SECOND);
+        world.after(0, SimEvent::Start(second));
+        world.wait_until(450 * MILLI, |world| !world.leaders().is_empty());
+        world.put(second);
+    }
+}
+
+#[test]
+fn restarted_follower_disturbs_no_leader() {
+    for seed in 1..=4 {
+        let mut world = World::settled_with(seed, 3);
+        let term = world.highest_term();
+        for id in world.followers() {
+            world.pass(seed * 110 * MILLI);
+            world.restart_with(id, Timing::Default);
+        }
+        assert_eq!(world.highest_term(), term, "seed {seed}");
+    }
+}
+
 #[test]
 fn explicit_timeouts_are_kept() {
     let mut world = World::calm(1, 3, &[Timing::Short]);

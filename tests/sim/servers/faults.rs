@@ -204,6 +204,7 @@ impl World {
 
     fn heal(&mut self, id: u64) {
         self.cuts.retain(|&(from, to)| from != id && to != id);
+        self.open_connections(id);
         let now = self.now;
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         machine.disk.set_capacity(None);

@@ -8,7 +8,9 @@ use std::task::{Context, Poll, Waker};
 use bramble::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
 use bramble::raft::{Body, MemberId, Message};
 use bramble::server::Handle;
-use bramble::server::stepped::{NoResponse, PeerRequest, SnapshotReader, SnapshotReceiver, merge_cluster_views, read_cluster};
+use bramble::server::stepped::{
+    NoResponse, PeerRequest, SnapshotReader, SnapshotReceiver, merge_cluster_views, on_peer_up, read_cluster,
+};
 use bytes::Bytes;
 
 use super::machine::url;
@@ -250,6 +252,18 @@ impl World {
         {
             running.server.on_snapshot_sent(to, arrived);
             self.schedule_work(from.id);
+        }
+    }
+
+    /// Tells member `id` and the others that they have connected, in each direction that works.
+    pub fn open_connections(&mut self, id: u64) {
+        let running = self.running();
+        let others = running.iter().copied().filter(|other| *other != id && running.contains(&id));
+        for (from, to) in others.flat_map(|other| [(id, other), (other, id)]) {
+            if let (Some(member), Some(handle)) = (self.machines[&from].member, self.reach(Some(from), Some(to))) {
+                on_peer_up(&handle, member);
+                self.schedule_work(to);
+            }
         }
     }
 

@@ -476,6 +476,7 @@ impl World {
         }
         self.facts.coverage.hit("a member starts");
         self.note(|| format!("member {id} starts"));
+        self.open_connections(id);
         self.turn_at(id, self.now);
         self.poll_member(id)
     }

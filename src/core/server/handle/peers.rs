@@ -247,6 +247,11 @@ impl Handle {
         self.shared.inbox.push(Input::Removed);
     }
 
+    /// Reports that `member` has connected, and was admitted.
+    pub(in crate::server) fn on_peer_up(&self, member: MemberId) {
+        self.shared.inbox.push(Input::PeerUp(member));
+    }
+
     /// Reports that the connection to `member` indicates that its process has exited.
     pub fn on_peer_down(&self, member: MemberId) {
         self.shared.inbox.push(Input::PeerDown(member));

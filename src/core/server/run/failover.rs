@@ -1,4 +1,5 @@
-//! Fast failover: a follower probes a quiet leader, and starts an early election if it stays silent.
+//! Fast failover: a follower probes a quiet leader, and starts an early election if it stays silent. A member without
+//! a leader also starts one when a voter connects, because that voter may complete a quorum.
 //!
 //! The leader's network thread responds to a probe, so silence means that its process, its board or
 //! its network is down. A leader that is only slow, with a stalled disk or a busy event loop, has the
@@ -21,6 +22,8 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const SILENT_INTERVALS: u32 = 6;
 /// How many election timeouts an early election lasts. Then only the randomized timer remains.
 const ELECTION_TIMEOUTS: u32 = 2;
+/// How long a member waits for a working leader's connection and heartbeat, after another voter has connected.
+const LEADER_GRACE: Duration = Duration::from_millis(200);
 /// Marks the number of a peer request as a probe. The other bits hold the term in which it was sent.
 const PROBE: u64 = 1 << 63;
 
@@ -41,7 +44,7 @@ pub(super) struct Failover {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Nothing to do until the leader changes.
+    /// Nothing to do until the leader changes, or a voter connects.
     Idle,
     Leading,
     /// No probe of this leader has had a response. Silence proves nothing yet, because the connection
@@ -53,7 +56,7 @@ enum State {
     },
     /// The leader runs release 0.1.0, which cannot say whether it still leads.
     FollowingFirstRelease,
-    /// The leader was lost, and an early election runs until this time.
+    /// There is no leader, and an early election runs until this time.
     Electing(Duration),
 }
 
@@ -94,9 +97,7 @@ impl Failover {
             }
             (Some(leader), _) => State::Connecting(leader),
             (None, State::Electing(_)) => return,
-            (None, State::Leading | State::Connecting(_) | State::Watching { .. }) if self.is_enabled => {
-                State::Electing(now + self.election_timeout * ELECTION_TIMEOUTS)
-            }
+            (None, State::Leading | State::Connecting(_) | State::Watching { .. }) if self.is_enabled => self.electing(now),
             (None, _) => State::Idle,
         };
         self.due = match self.state {
@@ -104,6 +105,25 @@ impl Failover {
             State::Watching { .. } => now + INTERVAL,
             _ => now,
         };
+    }
+
+    /// Starts or prolongs an early election if `member`, which has just connected, may complete a quorum.
+    pub fn on_peer_up(&mut self, now: Duration, member: MemberId, core: &mut Core) {
+        if !self.is_enabled || core.leader().is_some() || !core.conf().is_voter(member) {
+            return;
+        }
+        match self.state {
+            State::Idle => self.due = now + LEADER_GRACE,
+            State::Electing(_) => {}
+            // The leader was lost in this turn, and `on_leadership_changed` follows.
+            _ => return,
+        }
+        self.state = self.electing(now);
+        core.expect_rivals();
+    }
+
+    fn electing(&self, now: Duration) -> State {
+        State::Electing(now + self.election_timeout * ELECTION_TIMEOUTS)
     }
 
     /// Postpones the next probe if `message` shows that the leader is alive.
