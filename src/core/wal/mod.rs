@@ -47,7 +47,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::error::{Fault, is_no_space};
+use crate::error::{Fault, FaultKind, is_no_space};
 use crate::host::{Host, NOTE_FILE};
 use crate::metrics;
 use crate::raft::{Entry, HardState, Index, LogId};
@@ -145,6 +145,19 @@ pub enum AppendError {
 impl From<Fault> for AppendError {
     fn from(fault: Fault) -> AppendError {
         AppendError::Fault(fault)
+    }
+}
+
+impl AppendError {
+    /// Converts the error for a caller that cannot wait for space in the WAL's `dir`, such as a start.
+    pub(crate) fn into_fault(self, dir: &Path) -> Fault {
+        match self {
+            AppendError::Full => Fault::of(
+                FaultKind::NoSpace,
+                format!("cannot write the WAL in {}: no space left on the disk. Free some space", dir.display()),
+            ),
+            AppendError::Fault(fault) => fault,
+        }
     }
 }
 
@@ -287,10 +300,10 @@ impl Wal {
     }
 
     /// Writes and syncs a frame with `hard_state`, even if that is unchanged. Recovery ignores a new WAL until it has a frame.
-    pub(crate) fn activate(&mut self, hard_state: HardState) -> Result<Appended, AppendError> {
+    pub(crate) fn activate(&mut self, hard_state: HardState) -> Result<Appended, Fault> {
         let last = self.check(Some(hard_state), &[]);
         assert!(hard_state.commit <= last.index, "commit {} is beyond entry {last}", hard_state.commit);
-        self.write_batch(SyncMode::Immediate, Some(hard_state), &[], last)
+        self.write_batch(SyncMode::Immediate, Some(hard_state), &[], last).map_err(|error| error.into_fault(&self.dir))
     }
 
     /// Writes a checked batch, after which the log ends at `last`.

@@ -62,14 +62,14 @@ impl Wal {
 
     /// Like [`Wal::append`], but on a full disk it may use a reserve at the segment's end. In formats 1
     /// and 2, that is the page before the trailer, and the segment then stays unsealed. A member must start, because only then can it free space.
-    pub(crate) fn append_in_recovery(&mut self, hard_state: HardState, entries: &[Entry]) -> Result<Appended, AppendError> {
+    pub(crate) fn append_in_recovery(&mut self, hard_state: HardState, entries: &[Entry]) -> Result<Appended, Fault> {
         let mut appended = self.append(Some(hard_state), entries);
         if matches!(appended, Err(AppendError::Full)) {
             self.may_use_reserve = true;
             appended = self.append(Some(hard_state), entries);
             self.may_use_reserve = false;
         }
-        appended
+        appended.map_err(|error| error.into_fault(&self.dir))
     }
 
     /// Appends a page of padding, so that a power cut cannot destroy the frames before it. Does
@@ -112,13 +112,8 @@ impl Wal {
         }
         match self.rotate(Payload::default()) {
             Ok(_) => Ok(true),
-            Err(AppendError::Full) if restart => Err(Fault::new(format!(
-                "cannot recover the WAL in {}: the disk has no space for a new segment. Free {} bytes",
-                self.dir.display(),
-                self.options.segment_bytes
-            ))),
-            Err(AppendError::Full) => Ok(false),
-            Err(AppendError::Fault(fault)) => Err(fault),
+            Err(AppendError::Full) if !restart => Ok(false),
+            Err(error) => Err(error.into_fault(&self.dir)),
         }
     }
 

@@ -146,13 +146,10 @@ pub(super) fn first_segment(host: &Host, dir: &Path, header: Header, options: Op
     let disk = &*host.disk;
     let unfinished = Name::Unfinished(0).path(dir);
     let path = Name::Segment(header.sequence).path(dir);
-    let file = spare::write_zeros(disk, &unfinished, header.len, true).map_err(|error| match error {
-        AppendError::Full => {
-            // Best effort: the next attempt also removes the file.
-            let _ = disk.remove(&unfinished);
-            Fault::new(format!("cannot create a WAL in {}: no space left on the disk for {} bytes", dir.display(), header.len))
-        }
-        AppendError::Fault(fault) => fault,
+    let file = spare::write_zeros(disk, &unfinished, header.len, true).map_err(|error| {
+        // Best effort: the next attempt also removes the file.
+        let _ = disk.remove(&unfinished);
+        error.into_fault(dir)
     })?;
     let segment = Segment::empty(header, path.clone(), file);
     segment.write_header().map_err(|error| Fault::io("write", &unfinished, &error))?;

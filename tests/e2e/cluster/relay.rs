@@ -164,6 +164,25 @@ fn system_member_on_a_read_only_card_waits_and_relays() {
     wait_for_responder(&cluster, &[LOCAL]);
 }
 
+/// The repair log still fits, but no segment does.
+#[test]
+fn system_member_without_space_for_a_new_wal_waits_and_relays() {
+    let Some(card) = Volume::mount(128 << 20) else { return };
+    let data_dir = card.path().join("data");
+    let mut cluster = start(3, |member, builder| if member == LOCAL { builder.data_dir(data_dir.clone()) } else { builder });
+    cluster.terminate(LOCAL);
+    std::fs::remove_dir_all(data_dir.join("member/wal")).unwrap();
+    let reserved = card.path().join("reserved");
+    std::fs::write(&reserved, filler(100 << 10)).unwrap();
+    let filling = card.fill();
+    std::fs::remove_file(reserved).unwrap();
+    cluster.spawn(LOCAL);
+    cluster.server(LOCAL).wait_for_phase("cannot write the WAL");
+    wait_for_responder(&cluster, &[LEADER, TARGET]);
+    std::fs::remove_file(filling).unwrap();
+    wait_for_responder(&cluster, &[LOCAL]);
+}
+
 #[test]
 fn starting_member_relays_only_local_grpc_clients_with_tls() {
     let mut cluster = start(3, |_, builder| builder);

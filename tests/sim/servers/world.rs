@@ -507,7 +507,7 @@ impl World {
                 self.undo_corruption_if_no_state_suffices();
             }
             self.after(ELECTION / 4, SimEvent::Start(id));
-        } else if machine.corruptions > 0 && why.contains("no space") || why.contains("during recovery: the disk is full") {
+        } else if machine.corruptions > 0 && why.contains("no space") || why.contains("no space left on the disk") {
             // These segments are too short to have the reserve that recovery uses on a full disk.
             self.after(ELECTION, SimEvent::Start(id));
         } else if machine.member.is_none() && RETRIED_START_ERRORS.iter().any(|reason| why.contains(reason)) {

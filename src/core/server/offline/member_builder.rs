@@ -18,7 +18,7 @@ use crate::server::state::tables::Tables;
 use crate::server::state::{LoadedState, ReplicatedState};
 use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::wal_dir;
-use crate::wal::{self, AppendError, Wal};
+use crate::wal::{self, Wal};
 
 /// Bytes of entries per WAL frame, and of rows per checkpoint transaction. Both are held in memory until then.
 const BATCH_BYTES: usize = 1 << 20;
@@ -133,13 +133,8 @@ impl MemberBuilder {
 
     fn write_wal(&mut self) -> Result<(), Fault> {
         self.unwritten_bytes = 0;
-        match self.wal.append(Some(self.start.hard_state), &std::mem::take(&mut self.unwritten)) {
-            Ok(_) => Ok(()),
-            Err(AppendError::Full) => {
-                Err(Fault::new(format!("cannot write the WAL in {}: the disk is full. Free some space", self.wal_root.display())))
-            }
-            Err(AppendError::Fault(fault)) => Err(fault),
-        }
+        let appended = self.wal.append(Some(self.start.hard_state), &std::mem::take(&mut self.unwritten));
+        appended.map(drop).map_err(|error| error.into_fault(&self.wal_root))
     }
 
     /// Writes the applied state if its rows take too much memory, and for the last time at the commit index.

@@ -16,7 +16,6 @@ use std::time::Duration;
 use prost::Message;
 
 use super::own_log::{Fit, OwnLog};
-use super::recovery::append_fault;
 use super::wait::{MAX_REPAIRS, MAX_REPAIRS_FOR_QUORUM, Obstacle, Survey, Waiter};
 use crate::data_dir::Marker;
 use crate::error::{Fault, FaultKind, Remedy, Verdict};
@@ -61,6 +60,14 @@ struct Fetcher<'a> {
     retry_delay: Duration,
 }
 
+/// A peer's verified state, beside the member's unchanged files.
+struct Staged {
+    storage: Arc<Storage>,
+    commit: SnapshotCommit,
+    /// The empty WAL that follows the state, unless the member's own WAL continues it.
+    wal: Option<Wal>,
+}
+
 /// Waits for a donor, and installs its state.
 pub(super) fn fetch(waiter: &Waiter<'_>, is_outdated: bool) -> Result<Fetched, Fault> {
     let Some(log) = &waiter.log else { return Ok(Fetched::NeedsReplacement) };
@@ -90,13 +97,18 @@ impl Fetcher<'_> {
         let Some((donor, report)) = self.choose_donor(&survey)? else { return Ok(Fetched::NeedsReplacement) };
         // A replacement gains the space of the old checkpoint, if there is one.
         let may_replace = has_quorum && !self.is_outdated && !waiter.start.dirs.has(Marker::Discarded);
-        match self.transfer(donor, Term(report.term)) {
-            Err(Obstacle::Fault(fault)) if fault.is_no_space() && may_replace => Ok(Fetched::NeedsReplacement),
+        let staged = match self.transfer(donor) {
+            Err(Obstacle::Fault(fault)) if fault.is_no_space() && may_replace => return Ok(Fetched::NeedsReplacement),
             Err(Obstacle::Fault(fault)) if fault.is_no_space() => {
-                Err(Obstacle::Unavailable(format!("Its disk is full: {fault}")))
+                return Err(Obstacle::Unavailable(format!("Its disk is full: {fault}")));
             }
-            result => result.map(|()| Fetched::Installed),
-        }
+            result => result?,
+        };
+        let applied = staged.commit.applied();
+        // The files change from here on, so any error ends this start, and the next one reads them again.
+        self.install(staged, Term(report.term)).map_err(|fault| fault.leading_to(fault.cause()))?;
+        log::warn!(donor:% = donor.id, applied:% = applied; "installed the state of a peer; this member keeps its id");
+        Ok(Fetched::Installed)
     }
 
     fn bound_promises(&self, survey: &Survey) -> Result<Forgotten, Obstacle> {
@@ -156,7 +168,7 @@ impl Fetcher<'_> {
         }
     }
 
-    fn transfer(&mut self, donor: &Member, donor_term: Term) -> Result<(), Obstacle> {
+    fn transfer(&mut self, donor: &Member) -> Result<Staged, Obstacle> {
         self.check_may_retry()?;
         let Waiter { start, cause, .. } = self.waiter;
         let OwnLog { identity, number, .. } = *self.log;
@@ -189,10 +201,7 @@ impl Fetcher<'_> {
                     return Err(interruption);
                 }
             };
-        // The files change from here on, so any error ends this start, and the next one reads them again.
-        self.install(&storage, commit, wal, donor_term).map_err(|fault| Fault::new(fault.diagnosis()))?;
-        log::warn!(donor:% = donor.id, applied:% = applied; "installed the state of a peer; this member keeps its id");
-        Ok(())
+        Ok(Staged { storage, commit, wal })
     }
 
     fn request_chunk(&self, donor: &Member, request: ChunkRequest) -> Result<Chunk, Obstacle> {
@@ -229,15 +238,16 @@ impl Fetcher<'_> {
     }
 
     /// Keeps the old files, and switches to the new ones. After a crash at any point, one WAL holds every promise.
-    fn install(&self, storage: &Storage, commit: SnapshotCommit, wal: Option<Wal>, donor_term: Term) -> Result<(), Fault> {
+    fn install(&self, staged: Staged, donor_term: Term) -> Result<(), Fault> {
+        let Staged { storage, commit, wal } = staged;
         let start = self.waiter.start;
         let damaged = DamagedFiles::of(start.host, start.dirs);
         damaged.keep_checkpoint()?;
         if let Some(mut wal) = wal {
-            wal.activate(self.hard_state_after(commit.applied(), donor_term)).map_err(append_fault)?;
+            wal.activate(self.hard_state_after(commit.applied(), donor_term))?;
             damaged.set_wal_aside(self.log.number)?;
         }
-        commit.run(storage)?;
+        commit.run(&storage)?;
         if !self.is_outdated {
             start.repairs.record().replaced_at.push(start.host.clock.unix_time().as_secs());
         }

@@ -95,7 +95,7 @@ fn create(start: &Startup<'_>, mode: Mode, first: &FirstStart<'_>) -> Result<Rec
     }
     let mut wal = Wal::create_with(host, &dirs.wal, origin.identity, LogId::default(), wal_layout)?;
     wal.set_pin(start.pin);
-    bootstrap(config, wal, origin)
+    bootstrap(wal, origin)
 }
 
 /// Appends what must precede any new entry in a recovered WAL.
@@ -159,7 +159,7 @@ fn resume_first_start(
             log.identity, origin.identity
         )));
     }
-    bootstrap(config, log.wal, origin)
+    bootstrap(log.wal, origin)
 }
 
 /// Ensures that no revision or term is used again which clients or peers may have seen, but which
@@ -345,7 +345,7 @@ impl RecoveredWal {
     }
 
     fn append(&mut self, hard_state: HardState, entries: Vec<Entry>) -> Result<(), Fault> {
-        self.wal.append_in_recovery(hard_state, &entries).map_err(append_fault)?;
+        self.wal.append_in_recovery(hard_state, &entries)?;
         self.hard_state = hard_state;
         self.entries.extend(entries);
         Ok(())
@@ -381,7 +381,7 @@ impl RecoveredWal {
 /// Writes a new cluster's first entries, which add its members. Every member writes the same
 /// entries and marks them all as committed, so that none computes a quorum from a partial
 /// membership.
-fn bootstrap(config: &Config, mut wal: Wal, origin: &Origin) -> Result<RecoveredWal, Fault> {
+fn bootstrap(mut wal: Wal, origin: &Origin) -> Result<RecoveredWal, Fault> {
     let identity = origin.identity;
     if origin.members.is_empty() {
         return Ok(RecoveredWal {
@@ -401,19 +401,6 @@ fn bootstrap(config: &Config, mut wal: Wal, origin: &Origin) -> Result<Recovered
     };
     let entries: Vec<Entry> = origin.members.iter().enumerate().map(entry).collect();
     let hard_state = HardState { term: FIRST_TERM, vote: None, commit: Index(entries.len() as u64) };
-    match wal.append(Some(hard_state), &entries) {
-        Ok(_) => Ok(RecoveredWal { wal, identity, base: LogId::default(), hard_state, entries, repaired: None, power_cut: None }),
-        Err(wal::AppendError::Full) => {
-            Err(Fault::new(format!("cannot write the first WAL entry: the disk of {} is full", config.data_dir.display())))
-        }
-        Err(wal::AppendError::Fault(fault)) => Err(fault),
-    }
-}
-
-/// The fault for an append that has failed before the member runs, when nothing can free space.
-pub(super) fn append_fault(error: wal::AppendError) -> Fault {
-    match error {
-        wal::AppendError::Full => Fault::new("cannot append to the WAL during recovery: the disk is full. Free some space"),
-        wal::AppendError::Fault(fault) => fault,
-    }
+    wal.append_in_recovery(hard_state, &entries)?;
+    Ok(RecoveredWal { wal, identity, base: LogId::default(), hard_state, entries, repaired: None, power_cut: None })
 }
