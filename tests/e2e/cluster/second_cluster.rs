@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bramble::pb::etcdserverpb::MemberListRequest;
+use bramble::pb::etcdserverpb::{LeaseGrantRequest, MemberListRequest};
 
 use crate::support::cluster::members::{Cluster, until_slowly};
+use crate::support::cluster::net::Id;
 use crate::support::corruption::store_files;
 use crate::support::requests::{key, put};
 use crate::support::{command, under_test};
@@ -17,18 +18,27 @@ fn cluster_with_stale_member(binary: PathBuf, snapshot: &Path) -> Cluster {
     let mut cluster = Cluster::of(binary, 3, &[]);
     cluster.call_with_retry(0, &put("older", ""));
     cluster.wait_converged();
-    let endpoint = cluster.server(0).url();
-    command::run(&under_test(), &["--endpoints", &endpoint, "snapshot", "save", snapshot.to_str().unwrap()]).success();
+    save(&cluster, snapshot);
     cluster.terminate(0);
     cluster.call_with_retry(1, &put("newer", ""));
     cluster.set_binary(0, under_test());
     cluster
 }
 
+/// Saves the store of member 0.
+fn save(cluster: &Cluster, snapshot: &Path) {
+    let endpoint = cluster.server(0).url();
+    command::run(&under_test(), &["--endpoints", &endpoint, "snapshot", "save", snapshot.to_str().unwrap()]).success();
+}
+
 /// Replaces the store of member 0 with `snapshot`.
 fn restore(cluster: &mut Cluster, snapshot: &Path, flags: &[&str]) {
-    cluster.wipe(0);
-    let own = cluster.server(0).restore_flags();
+    restore_member(cluster, 0, snapshot, flags);
+}
+
+fn restore_member(cluster: &mut Cluster, member: Id, snapshot: &Path, flags: &[&str]) {
+    cluster.wipe(member);
+    let own = cluster.server(member).restore_flags();
     command::run(&under_test(), &[&["snapshot", "restore", snapshot.to_str().unwrap()], &own[..], flags].concat()).success();
 }
 
@@ -129,4 +139,28 @@ fn restored_member_yields_to_the_majority() {
     } else {
         assert_yields(&mut cluster, SECOND_CLUSTER);
     }
+}
+
+/// Member 0 is restored from a newer backup than the others. Their log passes its index, but their revision does not.
+#[test]
+fn snapshot_with_a_lower_revision_is_a_conflict() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::of(under_test(), 3, &["--snapshot-count=5", "--snapshot-catchup-entries=5"]);
+    let snapshots = ["older.db", "newer.db"].map(|name| {
+        (0..10).for_each(|_| _ = cluster.call_with_retry(0, &put(name, "")));
+        let snapshot = dir.path().join(name);
+        save(&cluster, &snapshot);
+        snapshot
+    });
+    (0..3).for_each(|member| cluster.kill(member));
+    for (member, snapshot) in [(0, &snapshots[1]), (1, &snapshots[0]), (2, &snapshots[0])] {
+        restore_member(&mut cluster, member, snapshot, &[]);
+    }
+    [1, 2].into_iter().for_each(|member| cluster.spawn(member));
+    cluster.call_with_retry(1, &put("newer", ""));
+    (0..60).for_each(|_| _ = cluster.call_with_retry(1, &LeaseGrantRequest { id: 0, ttl: 600 }));
+
+    cluster.spawn(0);
+    assert_yields(&mut cluster, "it holds committed writes that the other members lack. The leader's snapshot has revision");
+    assert!(cluster.server(0).data_dir().join("member/verdict.conflict").exists());
 }

@@ -7,7 +7,7 @@ use std::vec::IntoIter;
 
 use super::EventLoop;
 use super::invariants::Watermarks;
-use crate::error::{Error, Fault};
+use crate::error::{Error, Fault, Verdict};
 use crate::metrics;
 use crate::net::poller::wakeups::{Target, WakeBatch};
 use crate::raft::{Body, Effects, Entry, EntryKind, Event, Leadership, MemberId, Message, PersistSeq, Snapshot, Unsynced};
@@ -15,6 +15,7 @@ use crate::server::message::{Responder, respond};
 use crate::server::state::apply::{Applied, Applier};
 use crate::server::state::request::Request;
 use crate::server::storage::snapshot::ReceivedSnapshot;
+use crate::server::verdict;
 
 /// Most entries applied under one store lock. This bounds how long a reader waits.
 const APPLY_BATCH_ENTRIES: usize = 128;
@@ -248,13 +249,13 @@ impl EventLoop {
     /// holds the hard state and the snapshot's file has replaced the checkpoint.
     fn install_snapshot(&mut self, snapshot: &Snapshot, following: Unsynced, seq: PersistSeq) -> Result<(), Fault> {
         let ReceivedSnapshot { state, tokens, wal, commit } = self.incoming.take(snapshot.last)?;
-        metrics::SNAPSHOTS_INSTALLING.set(1);
         let revision = state.store.current();
+        check_revision(revision, self.shared.state.store.current())?;
+        metrics::SNAPSHOTS_INSTALLING.set(1);
         log::info!(applied:% = snapshot.last, revision = revision; "installing snapshot");
         self.shared.state.install(state);
         self.shared.state.auth.add_tokens(&tokens, self.shared.host.clock.now());
         self.shared.hub.on_snapshot_installed(revision);
-        // This is a peer's data, and is lower than the revision here if the two members have diverged.
         self.watermarks.revision = revision;
         // The snapshot came with its own checkpoint, so no change is pending.
         self.applier = Applier::default();
@@ -271,4 +272,14 @@ impl EventLoop {
         self.persisting.add(wal_seq, seq);
         Ok(())
     }
+}
+
+/// Fails if a snapshot, which is at a later index, has a lower revision than this member. The leader then lacks writes that this
+/// member has applied.
+fn check_revision(snapshot: i64, own: i64) -> Result<(), Fault> {
+    if snapshot >= own {
+        return Ok(());
+    }
+    let evidence = format!("The leader's snapshot has revision {snapshot}, and this member has reached {own}");
+    Err(verdict::fault(Verdict::Conflict).and(&evidence))
 }

@@ -1,8 +1,8 @@
 //! Asserts the order of a member's indexes and revisions, in release builds too.
 //!
 //! A violation is a bug in Bramble, so the process aborts before a client or the checkpoint sees the result. No input can cause
-//! one: recovery compares the checkpoint with the WAL, Raft validates a peer's indexes, and revisions are bounded where they are
-//! decoded.
+//! one: recovery compares the checkpoint with the WAL, Raft validates a peer's indexes, a snapshot with a lower revision is not
+//! installed, and revisions are bounded where they are decoded.
 
 use crate::raft::Index;
 
