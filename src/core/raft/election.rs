@@ -16,10 +16,6 @@ use super::read_only::ReadOnly;
 use super::timer::Failover;
 use super::types::{Entry, EntryKind, Index, LogId, MemberId, Term};
 
-/// Messages with a higher term are ignored. No cluster reaches it, and the bound keeps `term + 1`
-/// from overflowing.
-const MAX_TERM: u64 = u64::MAX >> 1;
-
 impl Core {
     pub(super) fn tick(&mut self) {
         self.timer.elapsed += 1;
@@ -89,7 +85,7 @@ impl Core {
 
     /// Validates a message, applies the term rules (paper §5.1) and dispatches it by type.
     pub(super) fn receive(&mut self, message: Message) -> Result<(), Fault> {
-        if message.to != self.config.id || message.from == self.config.id || message.from.0 == 0 || message.term.0 > MAX_TERM {
+        if message.to != self.config.id || message.from == self.config.id || message.from.0 == 0 || !message.term.is_in_range() {
             return Ok(());
         }
         let Message { from, term, body, .. } = message;

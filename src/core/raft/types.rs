@@ -124,3 +124,20 @@ impl fmt::Display for LogId {
         write!(f, "{}/{}", self.term, self.index)
     }
 }
+
+/// The highest term or index that is accepted from a peer. No cluster reaches it, and it keeps an increment from overflowing.
+const MAX_COUNTER: u64 = u64::MAX >> 1;
+
+impl Term {
+    /// Whether a peer may have reached this term.
+    pub(crate) fn is_in_range(self) -> bool {
+        self.0 <= MAX_COUNTER
+    }
+}
+
+impl LogId {
+    /// Whether a peer may hold this entry.
+    pub(crate) fn is_in_range(self) -> bool {
+        self.term.is_in_range() && self.index.0 <= MAX_COUNTER
+    }
+}

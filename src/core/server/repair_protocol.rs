@@ -56,6 +56,13 @@ pub(super) struct LogReport {
     pub at_commit: Option<EntryDigest>,
 }
 
+impl LogReport {
+    /// Whether a member may have such a log.
+    pub fn is_in_range(&self) -> bool {
+        Term(self.term).is_in_range() && self.last.id().is_in_range() && self.applied.id().is_in_range()
+    }
+}
+
 /// Asks for the next part of a snapshot stream, or again for the last part.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct ChunkRequest {

@@ -1,6 +1,6 @@
 //! Scripted runs that check when a leader is replaced, and when it is not. Times are simulated.
 
-use bramble::raft::{Body, Index, Message, Term};
+use bramble::raft::{Body, Index, LogId, Message, Term};
 
 use super::clients::Operation;
 use super::timing::Timing;
@@ -361,4 +361,21 @@ fn no_write_is_acknowledged_while_two_of_three_disks_stall() {
         world.pass(3 * SECOND);
         assert!(world.waiting[0].is_some() && world.facts.history.current() == before);
     }
+}
+
+#[test]
+fn impossible_snapshot_announcements_change_nothing() {
+    let mut world = World::calm(1, 3, &[Timing::Default]);
+    let follower = world.followers()[0];
+    let from = world.machines[&world.leader()].member.unwrap();
+    let server = &world.machines[&follower].running.as_ref().unwrap().server;
+    let raft = server.raft().unwrap();
+    let announce = |index| {
+        let body = Body::Snapshot { last: LogId { term: raft.term(), index: Index(index) }, conf: raft.conf().clone() };
+        Message { from, to: raft.id(), term: raft.term(), body }
+    };
+    let refusal = server.handle().receive_snapshot(&announce(u64::MAX)).err().unwrap();
+    assert_eq!(refusal.to_string(), "the snapshot ends at an impossible entry");
+    server.handle().receive(announce(1000));
+    world.put(follower);
 }

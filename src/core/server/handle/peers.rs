@@ -32,9 +32,12 @@ pub const MAX_PEER_RESPONSE_BYTES: usize = 16 << 20;
 
 impl Handle {
     /// Queues a Raft message without blocking. Under overload the message is dropped, which Raft
-    /// tolerates.
+    /// tolerates. The announcement of a snapshot belongs to [`Handle::receive_snapshot`], and is dropped too.
     pub fn receive(&self, message: Message) {
-        self.shared.inbox.receive(message);
+        // Raft would discard its log for the sake of a snapshot that has not arrived.
+        if !matches!(message.body, Body::Snapshot { .. }) {
+            self.shared.inbox.receive(message);
+        }
     }
 
     /// Handles an encoded peer request and returns the encoded response, also for malformed input.

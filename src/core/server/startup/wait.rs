@@ -157,7 +157,7 @@ impl<'a> Waiter<'a> {
         let responses = self.io.broadcast(own, &others, request.encode_to_vec().into());
         let peers = others.into_iter().zip(responses).filter_map(|(member, response)| match response.ok()? {
             bytes if bytes.is_empty() => Some((member, None)),
-            bytes => Some((member, Some(RepairResponse::decode(bytes).ok()?.log?))),
+            bytes => Some((member, Some(RepairResponse::decode(bytes).ok()?.log.filter(LogReport::is_in_range)?))),
         });
         Ok(Survey { view, members, peers: peers.collect() })
     }

@@ -49,13 +49,16 @@ impl SnapshotReceiver {
     /// Starts to receive a snapshot that ends at `announced`, and has the members `conf` if those were announced too.
     ///
     /// # Errors
-    /// Another snapshot is being received, or the disk is full.
+    /// The announcement is invalid, another snapshot is being received, or the disk is full.
     pub(crate) fn new(
         storage: &Arc<Storage>,
         announced: LogId,
         conf: Option<ConfState>,
         lease_config: lease::Config,
     ) -> Result<SnapshotReceiver, Fault> {
+        if !announced.is_in_range() {
+            return Err(invalid("ends at an impossible entry"));
+        }
         let permit = storage.start_receiving()?;
         let backend = Backend::create_staged(&storage.dirs.db, storage.db_options).map_err(WriteError::into_fault)?;
         log::info!(applied:% = announced; "receiving snapshot");
