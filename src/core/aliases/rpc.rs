@@ -176,6 +176,7 @@ mod tests {
             let (service, name, kind) = method.path();
             let expected = match kind {
                 Kind::Unary => Route::Unary(id),
+                Kind::ServerStream if name == "Watch" => Route::BidiStream(id),
                 Kind::ServerStream => Route::ServerStream(id),
                 Kind::BidiStream if method == Method::LeaseKeepAlive => Route::LightStream(id),
                 Kind::BidiStream => Route::BidiStream(id),

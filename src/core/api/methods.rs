@@ -98,7 +98,7 @@ pub enum Mode {
     /// One request and a finite stream of responses, which may finish during shutdown. The handler
     /// takes the decoded request and the response sink.
     Download,
-    /// Like `Download`, but the stream has no end of its own, so shutdown ends it.
+    /// Like `Download`, but the stream has no end of its own, so shutdown or a drain ends it.
     Subscription,
     /// Streams in both directions, ended by shutdown. The handler takes both.
     Bidi,
@@ -214,8 +214,9 @@ impl Rpc {
                 let id = candidate.id();
                 return match candidate.mode() {
                     Mode::Unary | Mode::UnaryEncoded => Route::Unary(id),
-                    Mode::LongUnary | Mode::Download | Mode::Subscription => Route::ServerStream(id),
-                    Mode::Bidi => Route::BidiStream(id),
+                    Mode::LongUnary | Mode::Download => Route::ServerStream(id),
+                    // A drain ends the streams of this route. One that stayed would keep a relayed connection open forever.
+                    Mode::Subscription | Mode::Bidi => Route::BidiStream(id),
                     Mode::InlineBidi => Route::LightStream(id),
                 };
             }

@@ -11,7 +11,7 @@ pub enum Route {
     Unary(MethodId),
     /// One request and any number of responses. Runs in its own task.
     ServerStream(MethodId),
-    /// Any number of requests and responses. Runs in its own task.
+    /// Any number of requests and responses, without an end of their own. Runs in its own task.
     BidiStream(MethodId),
     /// A bidirectional stream whose messages are as cheap as unary calls. Runs inside the
     /// connection's task.

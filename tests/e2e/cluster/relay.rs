@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bramble::pb::etcdserverpb::{DefragmentRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest};
+use bramble::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 
 use super::OPERATIONS;
 use super::load::{Load, Workload, under_load};
@@ -19,7 +20,7 @@ use crate::support::load::filler;
 use crate::support::measure::slow_volume::{SlowVolume, Stall};
 use crate::support::process::evict_mapped;
 use crate::support::random::Random;
-use crate::support::requests::{Unary, Watch, key, put, watch};
+use crate::support::requests::{OBSERVE, Unary, Watch, key, put, watch};
 use crate::support::server::{Builder, Target, free_port};
 use crate::support::volume::Volume;
 use crate::support::wait::DEADLINE;
@@ -126,11 +127,13 @@ fn member_relays_while_it_is_out_of_service() {
     let relayed = until_slowly("a relayed connection", || connect(&server.local_target())).with_timeout(DEADLINE);
     let mut watcher = Watch::open(&relayed);
     watcher.create(watch("other"));
+    let mut observer: Stream<LeaderRequest, LeaderResponse> = relayed.open(OBSERVE, &[]);
+    observer.try_send_last(&LeaderRequest { name: "election".into() }).unwrap();
     let mut unfinished: Stream<RangeRequest, RangeResponse> = relayed.open(RangeRequest::PATH, &[]);
     cluster.heal();
     wait_for_responder(&cluster, &[LOCAL]);
-    // The target drains the connection, which ends a watch, but no other request.
-    assert_eq!(watcher.stream.end().code, Code::Unavailable);
+    // The target drains the connection, which ends the open-ended streams, but no other request.
+    assert_eq!([watcher.stream.end().code, observer.end().code], [Code::Unavailable; 2]);
     until_slowly("the connection to take no new request", || relayed.try_call(&StatusRequest {}).err());
     unfinished.try_send_last(&key("k")).unwrap();
     assert_eq!(unfinished.recv().header.unwrap().member_id, cluster.id(TARGET));
