@@ -281,7 +281,7 @@ flags! {
         "tls-min-version" tls_min_version: String = "TLS1.2", "minimum TLS version: TLS1.2 or TLS1.3.";
         "tls-max-version" tls_max_version: String = "", "maximum TLS version: TLS1.2 or TLS1.3. Empty means the latest.";
         "cors" cors: Origins = "*", "comma-separated origins allowed to make cross-origin requests (CORS), or * for any. The JSON gateway rejects requests from other origins.";
-        "host-whitelist" host_whitelist: Set = "*", "comma-separated Host header values accepted on HTTP without TLS, or * for any.";
+        "host-whitelist" host_whitelist: Set = "*", "comma-separated Host header values accepted on HTTP without TLS, or * for any. The hosts of the advertised http client URLs are always accepted.";
     }
     "Auth" {
         "auth-token" auth_token: String = "simple", "type of auth tokens: simple, or jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=5m.";

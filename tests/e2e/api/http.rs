@@ -268,10 +268,12 @@ fn cors_allows_configured_origins() {
 
 #[test]
 fn host_whitelist_rejects_other_hosts() {
-    let server = Server::builder().flag("--host-whitelist=good.example").start();
+    let server = Server::builder().flag("--host-whitelist=good.example");
+    let server =
+        server.flag("--advertise-client-urls=http://own.example:2379,http://[fd00::1]:2379,https://tls.example:2379").start();
     let from = |host: &str| crate::support::http::get_of_host(server.ports().client, "/version", host).status;
-    assert_eq!(from("bad.example"), 421);
-    assert_eq!(from("good.example"), 200);
+    assert_eq!(["bad.example", "tls.example"].map(from), [421; 2]);
+    assert_eq!(["good.example", "own.example:2379", "[fd00::1]:2379"].map(from), [200; 3]);
 }
 
 const PREFIXES: [&str; 3] = ["/registry/pods/", "/sessions/alice/", "/sessions/bob/"];

@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 
 use super::error;
-use crate::config::Config;
+use crate::config::{Config, Scheme, Url};
 use crate::rpc::service::{Body, Peer};
 
 const ANY: &str = "*";
@@ -17,9 +17,14 @@ pub struct Access {
 }
 
 impl Access {
-    /// Reads `--cors` and `--host-whitelist`.
+    /// Reads `--cors` and `--host-whitelist`. The advertised hosts are allowed too, because the member list sends clients there.
     pub fn of(config: &Config) -> Access {
-        Access { origins: config.cors.clone(), hosts: config.host_whitelist.clone() }
+        let mut hosts = config.host_whitelist.clone();
+        if !allows_any(&hosts) {
+            let advertised = config.advertise_client_urls.iter().filter_map(|url| Url::parse(url).ok());
+            hosts.extend(advertised.filter(|url| url.scheme == Scheme::Http).map(|url| url.hostname().to_owned()));
+        }
+        Access { origins: config.cors.clone(), hosts }
     }
 
     /// Returns the rejection if the request's host is not allowed. TLS requests are exempt, because
