@@ -6,8 +6,6 @@ use std::time::Duration;
 use crate::config::{Backups, Config, Include};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
-use crate::raft::MemberId;
-use crate::server::Handle;
 
 pub trait ConfigExt {
     /// See [`Config::dirs`].
@@ -59,17 +57,5 @@ impl FaultExt for Fault {
 
     fn is_from_disk(&self) -> bool {
         Fault::is_from_disk(self)
-    }
-}
-
-/// For the simulator, which stands in for the transport.
-pub trait HandleExt {
-    /// See [`Handle::on_peer_up`].
-    fn on_peer_up(&self, member: MemberId);
-}
-
-impl HandleExt for Handle {
-    fn on_peer_up(&self, member: MemberId) {
-        Handle::on_peer_up(self, member);
     }
 }

@@ -15,7 +15,6 @@
 //!
 //! | Module | Job | May use |
 //! |---|---|---|
-//! | [`ext`] | Private methods of released types, for the other packages | [`server`], [`raft`] |
 //! | [`cli`] | Starts and stops the server's process | [`relay`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`] |
 //! | [`relay`] | Passes local clients to another member while this one cannot serve | [`rpc`], [`server`], [`transport`] |
 //! | [`api`] | etcd's gRPC services and HTTP endpoints | [`backup`], [`rpc`], [`server`], [`mvcc`], [`auth`], [`raft`], [`grpc`], [`pb`] |
@@ -39,6 +38,7 @@
 //!
 //! | Module | Job | May use |
 //! |---|---|---|
+//! | [`ext`] | Private methods of released types, for the other packages | [`config`], [`data_dir`], [`error`] |
 //! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`pending_file`], [`host`], [`time_text`], [`escape`], [`error`] |
 //! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`time_text`], [`json`], [`escape`], [`error`] |
 //! | [`config`] | Flags, environment variables and the configuration file | [`data_dir`], [`memory`], [`go`], [`error`] |

@@ -73,6 +73,10 @@ pub(super) trait WalIo: Send {
     fn rotate(&self);
     /// Bytes written since startup.
     fn written_bytes(&self) -> u64;
+    /// The work done since startup.
+    fn activity(&self) -> wal::Activity;
+    /// Says whether the disk has time to prepare the spares for the next burst.
+    fn set_idle(&self, is_idle: bool);
     /// Finishes the queued work and returns the last durable index. Blocks on the disk.
     fn close(self: Box<Self>) -> Index;
 }
@@ -112,6 +116,14 @@ impl WalIo for wal::Writer {
 
     fn written_bytes(&self) -> u64 {
         wal::Writer::written_bytes(self)
+    }
+
+    fn activity(&self) -> wal::Activity {
+        wal::Writer::activity(self)
+    }
+
+    fn set_idle(&self, is_idle: bool) {
+        wal::Writer::set_idle(self, is_idle);
     }
 
     fn close(self: Box<Self>) -> Index {

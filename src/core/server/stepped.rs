@@ -186,6 +186,11 @@ impl Stepped {
         Handle::new(self.shared.clone())
     }
 
+    #[cfg(test)]
+    pub(super) fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
     /// Runs one turn of the event loop. Returns false once the member has shut down.
     ///
     /// # Errors
@@ -372,6 +377,14 @@ impl WalIo for SteppedWal {
 
     fn written_bytes(&self) -> u64 {
         self.writer.written_bytes()
+    }
+
+    fn activity(&self) -> wal::Activity {
+        self.writer.activity()
+    }
+
+    fn set_idle(&self, is_idle: bool) {
+        self.writer.set_idle(is_idle);
     }
 
     fn close(self: Box<Self>) -> Index {

@@ -68,8 +68,8 @@ pub(crate) use recover::inspect::{Suffix, read_only, readable_prefix};
 pub(crate) use recover::scrub::scrub;
 pub(crate) use recover::{Checkpointed, Recovery};
 pub use spare::{FileJob, FileJobResult};
+pub(crate) use writer::{Activity, SLOW_SYNC, SyncTimer};
 pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};
-pub(crate) use writer::{SLOW_SYNC, SyncTimer};
 
 // Names from release 0.1.0.
 #[doc(hidden)]
@@ -437,10 +437,15 @@ impl Wal {
         self.pool.retain_released(self.host.clock.now());
     }
 
+    /// While the disk is idle, the file jobs keep several spares ready.
+    fn set_idle(&mut self, is_idle: bool) {
+        self.pool.set_idle(is_idle);
+    }
+
     /// Returns the next file job, which any thread may run concurrently with appends.
     ///
     /// The caller must pass its result to [`Wal::finish_file_job`]; at most one job is outstanding.
-    /// A spare is prepared once the current segment is half full.
+    /// A spare is prepared at the latest when the current segment is half full.
     pub fn next_file_job(&mut self) -> Option<FileJob> {
         let now = self.host.clock.now();
         self.review_pin(now);

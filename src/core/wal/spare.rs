@@ -32,6 +32,9 @@ const RETRY_AFTER_FAULT: Duration = Duration::from_secs(60);
 /// limits) for each frame of a few hundred bytes that falls into it.
 static ZEROS: [u8; 4 * 1024] = [0; 4 * 1024];
 
+/// The spares that an idle WAL keeps for the next burst, besides one that it will soon need. With the current segment, they make a new data directory 17 MB.
+const READY_SPARES: usize = 3;
+
 /// How long a released segment is retained: enough to copy a 2 GB checkpoint at 10 MB/s.
 const RETENTION: Duration = Duration::from_secs(300);
 /// Maximum space for retained segments, in segments of the configured length.
@@ -198,6 +201,8 @@ pub(super) struct Pool {
     dir: PathBuf,
     options: Options,
     spares: Vec<Spare>,
+    /// The number of spares to prepare before any is needed.
+    ready: usize,
     /// Segments that may be recycled now, oldest first.
     released: VecDeque<Closed>,
     /// Newer released segments that keep their names for now, with the time of their release.
@@ -221,6 +226,7 @@ impl Pool {
             dir,
             options,
             spares,
+            ready: 0,
             released,
             retained: None,
             held: VecDeque::new(),
@@ -228,6 +234,10 @@ impl Pool {
             job_outstanding: false,
             retry_at: Duration::ZERO,
         }
+    }
+
+    pub(super) fn set_idle(&mut self, is_idle: bool) {
+        self.ready = if is_idle { READY_SPARES } else { 0 };
     }
 
     /// Accepts a segment whose entries are all in the checkpoint. Segments must arrive oldest
@@ -269,13 +279,18 @@ impl Pool {
         if self.held.is_empty() && self.retained.as_ref().is_none_or(VecDeque::is_empty) {
             return;
         }
-        let free = self.disk.free_bytes(&self.dir).map_or(u64::MAX, |free| free / self.options.segment_bytes);
+        let free = self.free_segments();
         if free < FULL_DISK_SEGMENTS {
             self.end_hold();
         }
         if free < MIN_FREE_SEGMENTS {
             self.released.extend(self.retained.iter_mut().flat_map(|retained| retained.drain(..)).map(|(segment, _)| segment));
         }
+    }
+
+    /// The free disk space, in segments.
+    fn free_segments(&self) -> u64 {
+        self.disk.free_bytes(&self.dir).map_or(u64::MAX, |free| free / self.options.segment_bytes)
     }
 
     /// Makes the oldest retained segment recyclable if it was released at `latest` or before.
@@ -310,20 +325,22 @@ impl Pool {
         if self.job_outstanding || now < self.retry_at {
             return None;
         }
+        let is_needed = wanted && self.spares.is_empty();
+        let is_useful = self.spares.len() < self.ready + usize::from(wanted) && self.free_segments() >= MIN_FREE_SEGMENTS;
         // An expired segment stays until its file is needed. Removing it would only mean writing a
         // new one in the next burst.
-        if self.spares.is_empty() && self.released.is_empty() {
+        if (self.spares.is_empty() || is_useful) && self.released.is_empty() {
             if let Some(latest) = now.checked_sub(RETENTION) {
                 self.end_oldest_retention(latest);
             }
-            if wanted {
+            if is_needed {
                 self.end_retention_if_disk_is_low();
             }
         }
         let task = match self.released.pop_front() {
             Some(segment) => self.task_for(segment),
-            None if wanted && self.spares.is_empty() => {
-                let is_full = self.disk.free_bytes(&self.dir).is_ok_and(|free| free < self.options.segment_bytes);
+            None if is_needed || is_useful => {
+                let is_full = self.free_segments() == 0;
                 match foldable.and_then(|closed| self.fold(closed)) {
                     Some(task) => task,
                     // The attempt would fail, and would fill the disk for other processes meanwhile.
@@ -422,7 +439,7 @@ impl Pool {
 
     fn task_for(&mut self, segment: Closed) -> Task {
         let is_reusable = segment.form != Form::Folded && segment.len == self.options.segment_bytes;
-        if is_reusable && self.spares.len() < self.options.max_spares {
+        if is_reusable && self.spares.len() < self.options.max_spares + self.ready {
             Task::Recycle { segment, number: self.number() }
         } else {
             Task::Remove { segment }

@@ -38,6 +38,16 @@ pub struct Synced {
     pub hard_state: HardState,
 }
 
+/// The work of the WAL thread since its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Activity {
+    /// As [`Writer::written_bytes`].
+    pub bytes: u64,
+    pub syncs: u64,
+    /// The total duration of those syncs.
+    pub sync_time: Duration,
+}
+
 /// A notification from the WAL thread.
 #[derive(Debug)]
 pub enum Report {
@@ -202,6 +212,23 @@ impl Writer {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }
 
+    /// The work done since startup.
+    pub(crate) fn activity(&self) -> Activity {
+        let state = self.shared.lock();
+        Activity { bytes: self.written_bytes(), syncs: state.syncs, sync_time: state.sync_time }
+    }
+
+    /// Says whether the disk has time to prepare the spares for the next burst.
+    pub(crate) fn set_idle(&self, is_idle: bool) {
+        let mut state = self.shared.lock();
+        if state.is_idle != is_idle {
+            state.is_idle = is_idle;
+            state.changed = true;
+            drop(state);
+            self.shared.wake.notify_all();
+        }
+    }
+
     /// Bytes that can be appended even if the disk is full.
     pub fn reserve_bytes(&self) -> u64 {
         self.shared.reserve_bytes.load(Ordering::Relaxed)
@@ -290,7 +317,7 @@ struct NextLog {
     queue: Queue,
 }
 
-/// Requests to the WAL thread, protected by a mutex.
+/// Requests to the WAL thread and its counts of syncs, protected by a mutex.
 #[derive(Default)]
 struct State {
     queue: Queue,
@@ -300,7 +327,12 @@ struct State {
     sync: bool,
     rotate: bool,
     done: Option<FileJobResult>,
-    /// Whether a release or a file job result needs handling.
+    /// See [`Writer::set_idle`].
+    is_idle: bool,
+    /// For [`Writer::activity`].
+    syncs: u64,
+    sync_time: Duration,
+    /// Whether a release, a file job result or a change of `is_idle` needs handling.
     changed: bool,
     closing: bool,
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::bursts::Bursts;
 use super::settings::Thresholds;
 use crate::raft::{Core, Index, LogId};
 use crate::server::io::Io;
@@ -23,12 +24,15 @@ const BLOCKED_RETRY_MAX: Duration = Duration::from_secs(10);
 /// Longest pause between two requested checkpoints. The pause equals the duration of the previous
 /// one, which can be hours if the machine was suspended.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A burst puts a checkpoint off until it has written this many times the rows of one.
+const BURST_FACTOR: u64 = 4;
 
 /// Decides when to write a checkpoint, and tracks the requests that wait for one. At most one
 /// checkpoint is in progress, and it is never ahead of the synced WAL.
 pub(super) struct Checkpoints {
     shared: Arc<Shared>,
     thresholds: Thresholds,
+    bursts: Bursts,
     /// The last entry that is durable.
     synced: Index,
     /// The end of the last installed snapshot. Results for the state that it replaced are ignored.
@@ -84,6 +88,7 @@ impl Checkpoints {
         Checkpoints {
             shared,
             thresholds,
+            bursts: Bursts::new(now),
             synced,
             snapshot: Index(0),
             running: false,
@@ -166,13 +171,20 @@ impl Checkpoints {
         (self.requested && is_idle && self.not_before <= self.requests_wait_until).then_some(self.requests_wait_until)
     }
 
+    /// Samples the load on the disk, and lets the WAL use its idle time.
+    pub fn tick(&mut self, now: Duration, io: &Io) {
+        self.bursts.sample(now, io.wal.activity());
+        io.wal.set_idle(self.bursts.is_idle());
+    }
+
     /// Starts a checkpoint if one was requested or a threshold has been reached.
     pub fn start_if_due(&mut self, now: Duration, applied: LogId, core: &Core, applier: &mut Applier, io: &Io) {
         let limits = &self.thresholds;
         let entries = applied.index.0 - self.written.index.0;
+        let is_large = self.shared.admission.recent_bytes() >= limits.recent_bytes
+            || io.wal.written_bytes() - self.wal_bytes >= limits.wal_bytes && entries > 0;
         let due = self.requested && !self.pruning && now >= self.requests_wait_until
-            || self.shared.admission.recent_bytes() >= limits.recent_bytes
-            || io.wal.written_bytes() - self.wal_bytes >= limits.wal_bytes && entries > 0
+            || is_large && !self.may_wait_for_burst(io)
             || entries >= limits.entries
             || (entries > 0 || self.garbage) && now >= self.written_at + limits.interval;
         self.has_awaited_pruning = due && (self.has_awaited_pruning || self.awaits_pruning);
@@ -353,6 +365,15 @@ impl Checkpoints {
         if !ready.is_empty() {
             io.checkpointer.submit(Job::Defragment(ready));
         }
+    }
+
+    /// Whether a checkpoint that has reached its size is better written after the current burst.
+    fn may_wait_for_burst(&self, io: &Io) -> bool {
+        let admission = &self.shared.admission;
+        let max_bytes = self.thresholds.recent_bytes.saturating_mul(BURST_FACTOR);
+        admission.should_yield_to_writes()
+            && admission.had_headroom()
+            && self.bursts.is_short_and_slow(io.wal.activity(), max_bytes)
     }
 
     /// Whether a checkpoint is worth trying, given that the previous one may have found the disk full.

@@ -9,6 +9,7 @@
 //! [`EventLoop`] only coordinates. Its methods are in this file, `effects` and `tick`. Every other file
 //! defines a component that owns its state and does not depend on the loop.
 
+mod bursts;
 mod checkpoints;
 mod compactor;
 mod consistency;

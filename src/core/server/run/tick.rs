@@ -52,6 +52,7 @@ impl EventLoop {
         self.transfer.poll(now, &self.core);
         self.consistency.tick(now, &self.core, &mut self.forwarding, &mut self.io)?;
         self.scrubs.tick(now, &mut self.core, &mut self.checkpoints, &self.io)?;
+        self.checkpoints.tick(now, &self.io);
         self.donor.expire(now);
         self.history.tick(now, &self.io);
         self.outgoing.report_finished(now, &mut self.core)?;

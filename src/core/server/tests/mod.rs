@@ -1,6 +1,7 @@
 //! Tests of a whole server through its handle, without sockets. This file uses the real disk; most
 //! submodules use a simulated one.
 
+mod bursts;
 mod cluster;
 mod corrupt_wal;
 mod crash;

@@ -90,3 +90,40 @@ fn nothing_is_retained_on_a_nearly_full_disk() {
     disk.set_capacity(Some(7 * SMALL.segment_bytes));
     assert_eq!(fill(&mut retaining(&host), &host, 10), 2);
 }
+
+#[test]
+fn idle_wal_prepares_the_spares_that_a_burst_uses() {
+    let host = sim::host(1).0;
+    let mut wal = retaining(&host);
+    wal.set_idle(true);
+    assert_eq!(fill(&mut wal, &host, 0), 1);
+    run_file_jobs(&mut wal);
+    assert_eq!(fill(&mut wal, &host, 0), 4, "the current segment and three spares");
+    wal.set_idle(false);
+    assert_eq!(fill(&mut wal, &host, 3), 4, "the burst creates no file");
+    wal.set_idle(true);
+    run_file_jobs(&mut wal);
+    assert_eq!(fill(&mut wal, &host, 0), 7, "two spares were used, and the current segment is full");
+}
+
+#[test]
+fn ready_spares_cause_no_further_allocation() {
+    let clock = std::sync::Arc::new(sim::SimClock::default());
+    let host = Host { clock: clock.clone(), ..sim::host(1).0 };
+    let mut wal = retaining(&host);
+    wal.set_idle(true);
+    let files = fill(&mut wal, &host, 3);
+    for _ in 0..10 {
+        clock.advance(Duration::from_secs(300));
+        assert_eq!(fill(&mut wal, &host, 1), files);
+    }
+}
+
+#[test]
+fn idle_wal_prepares_nothing_on_a_nearly_full_disk() {
+    let (host, disk) = sim::host(1);
+    disk.set_capacity(Some(31 * SMALL.segment_bytes));
+    let mut wal = retaining(&host);
+    wal.set_idle(true);
+    assert!(wal.next_file_job().is_none());
+}

@@ -212,6 +212,7 @@ impl Worker {
         state.changed = false;
         let release = state.release;
         let done = state.done.take();
+        self.wal.set_idle(state.is_idle);
         drop(state);
         self.wal.release(release);
         if let Some(done) = done {
@@ -271,12 +272,15 @@ impl Worker {
         let last = self.wal.last().index.0;
         let entries = last.saturating_sub(self.shared.synced_to.swap(last, Ordering::Relaxed));
         let entries = usize::try_from(entries).unwrap_or(0);
+        let took = self.simulated_sync.unwrap_or(appended.sync);
         // Count the queue before the report, which brings the writers back.
         let mut state = self.shared.lock();
+        state.syncs += 1;
+        state.sync_time += took;
         let queued = state.queue.entries.len();
         let writers = state.writers.on_synced(entries, queued);
         drop(state);
-        self.delay = self.group.on_synced(entries, self.simulated_sync.unwrap_or(appended.sync), writers);
+        self.delay = self.group.on_synced(entries, took, writers);
         let bytes = std::mem::take(&mut self.unsynced_bytes);
         if bytes > 0 {
             self.observer.synced(bytes, appended.sync);
