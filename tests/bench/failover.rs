@@ -1,15 +1,17 @@
 //! Measures when a cluster of three with the package's settings replaces its leader, and when it does not.
 //!
-//! `LOADS` selects among `idle`, `killed`, `silent`, `slow-syncs` and `stability`. The last two need root.
+//! `LOADS` selects among `idle`, `killed`, `silent`, `quorum`, `power-cut`, `slow-syncs` and `stability`. The last two need root.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::Missed;
 use super::report::Report;
+use super::targets::QUORUM_RETURN_MS;
 use crate::support::Client;
 use crate::support::cluster::members::{Address, Cluster};
 use crate::support::cluster::net::{Id, LinkConditions};
+use crate::support::corruption::change_boot_id;
 use crate::support::measure::slow_volume::SlowVolume;
 use crate::support::measure::usage::Usage;
 use crate::support::measure::{Pair, Side, as_installed, env_number, median, milliseconds, wanted};
@@ -20,6 +22,13 @@ const MAX_PAUSE_MS: f64 = 800.0;
 /// The request timeouts of a client that retries eagerly, and of one that waits for the server.
 const CLIENT_TIMEOUTS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(20)];
 const IDLE_TIME: Duration = Duration::from_secs(20);
+/// How long two followers are down. Their leader steps down meanwhile.
+const OUTAGE: Duration = Duration::from_secs(16);
+/// The time between the boards' starts after a power cut.
+const BOOT_GAP: Duration = Duration::from_secs(20);
+const ROUND_OFFSET: Duration = Duration::from_millis(2300);
+/// With shorter timeouts, etcd would notice sooner than it does in k3s.
+const K3S_TIMEOUTS: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=5000"];
 const SLOW_SYNC: Duration = Duration::from_secs(2);
 /// A cluster with slow syncs that has no leader after this long is reported as failed.
 const SLOW_ELECTION_LIMIT: Duration = Duration::from_secs(60);
@@ -43,6 +52,15 @@ pub fn run() -> Missed {
             report.row(&format!("{signal} to the next put, {title}, ms"), medians, Some(target));
         }
         report.raw(signal, &pauses.map(|pauses| format!("{pauses:.0?}")));
+    }
+    let outages = [
+        ("quorum", "one of two dead followers starts", follower_returns as fn(&mut Cluster, usize) -> f64),
+        ("power-cut", "second board starts after a power cut", second_board_returns),
+    ];
+    for (_, event, outage) in outages.into_iter().filter(|(name, ..)| wanted(name)) {
+        let pauses = Pair::from_fn(|side| quorum_pauses(side, rounds, outage));
+        report.budget(&format!("{event}, to the next put, ms"), pauses.map(|pauses| median(pauses.clone())), QUORUM_RETURN_MS);
+        report.raw(event, &pauses.map(|pauses| format!("{pauses:.0?}")));
     }
     if wanted("slow-syncs") {
         let seconds = Pair::from_fn(slow_election);
@@ -101,6 +119,58 @@ fn write_pauses(side: Side, rounds: usize, fault: fn(&mut Cluster, Id)) -> Vec<[
         pauses
     };
     (0..rounds).map(round).collect()
+}
+
+/// The result of `outage` for each round. The rounds mostly wait, so they overlap, each on a cluster of its own.
+fn quorum_pauses(side: Side, rounds: usize, outage: fn(&mut Cluster, usize) -> f64) -> Vec<f64> {
+    let flags: &[&str] = if side == Side::Etcd { &K3S_TIMEOUTS } else { &[] };
+    let builder = |_| flags.iter().fold(as_installed(side.binary()), |builder, flag| builder.flag(*flag));
+    let round = |round: usize| {
+        std::thread::sleep(ROUND_OFFSET * round as u32);
+        outage(&mut Cluster::configured(&[(); 3].map(|()| Address::direct()), builder), round)
+    };
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter((0..rounds).map(|number| scope.spawn(move || round(number))));
+        threads.into_iter().map(|thread| thread.join().expect("a round has failed")).collect()
+    })
+}
+
+fn follower_returns(cluster: &mut Cluster, round: usize) -> f64 {
+    let leader = cluster.leader();
+    let followers = Vec::from_iter((0..3).filter(|member| *member != leader));
+    followers.iter().for_each(|member| cluster.kill(*member));
+    std::thread::sleep(OUTAGE);
+    start_and_put(cluster, followers[round % 2])
+}
+
+fn second_board_returns(cluster: &mut Cluster, round: usize) -> f64 {
+    let leader = cluster.leader();
+    for member in 0..3 {
+        cluster.kill(member);
+        if cluster.server(member).data_dir().join("member/boot").exists() {
+            change_boot_id(cluster.server(member).data_dir());
+        }
+    }
+    cluster.spawn((leader + round) % 3);
+    std::thread::sleep(BOOT_GAP);
+    let pause = start_and_put(cluster, (leader + round + 1) % 3);
+    std::thread::sleep(BOOT_GAP);
+    let term = |cluster: &Cluster| cluster.status(cluster.leader()).expect("the leader responds").raft_term;
+    let before = term(cluster);
+    start_and_put(cluster, (leader + round + 2) % 3);
+    assert_eq!(term(cluster), before, "the third board has caused an election");
+    pause
+}
+
+/// The milliseconds from the start of `member` to the first put through it.
+fn start_and_put(cluster: &mut Cluster, member: Id) -> f64 {
+    let started = Instant::now();
+    cluster.spawn(member);
+    let target = cluster.server(member).target();
+    until_within("a put", Duration::from_secs(60), Duration::from_millis(5), || {
+        Client::connect_with_timeout(&target, None, CLIENT_TIMEOUTS[0]).ok()?.try_call(&put("failover", "")).ok()
+    });
+    milliseconds(started.elapsed())
 }
 
 fn put_until_acknowledged(client: &Client) {

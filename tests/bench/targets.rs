@@ -8,6 +8,8 @@ pub const BUSY_RSS_MB: f64 = 40.0;
 pub const FRESH_DIRECTORY_MB: f64 = 20.0;
 /// From a kill to the first linearizable read, with 10,000 keys.
 pub const RESTART_MS: f64 = 50.0;
+/// From the start of the member that completes a quorum to the first put through it.
+pub const QUORUM_RETURN_MS: f64 = 1000.0;
 /// Device writes under an idle Kubernetes, with default flags: in bytes, and in whole flash pages.
 pub const IDLE_GB_PER_DAY: f64 = 0.4;
 pub const IDLE_PAGE_GB_PER_DAY: f64 = 3.2;

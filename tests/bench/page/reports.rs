@@ -53,6 +53,8 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
             ("The same, client waits for the server's response", &["SIGSTOP to the next put, waiting"]),
             ("Killed leader (SIGKILL), client retries every 100 ms: pause, ms", &["SIGKILL to the next put, retried"]),
             ("The same, client waits for the server's response", &["SIGKILL to the next put, waiting"]),
+            ("One of two followers returns after 16 s: its start to the next put, ms", &["dead followers starts"]),
+            ("All boards lose power, and return 20 s apart: the same for the second", &["after a power cut"]),
             ("Silent leader to a new one when each sync takes 2 s, one run of at most 60 s", &["with 2 s syncs"]),
             ("Elections in five minutes of 3 s disk stalls, busy CPUs and 200 ms of jitter", &["elections in 5 min"]),
             ("Puts that one client completed meanwhile", &["puts acknowledged"]),
