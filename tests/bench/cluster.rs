@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Missed;
 use super::report::Report;
+use super::targets::NEW_STORE_BYTES_FACTOR;
 use crate::support::measure::cluster::{FULL, ROWS, Target, measure};
 use crate::support::measure::{Figures, Pair, Side, env_number, median};
 
@@ -24,7 +25,7 @@ pub fn run() -> Missed {
         let pair = Pair { ours, etcd };
         match target {
             Target::Times(factor) => report.rate(title, pair, *factor),
-            Target::AtMostEtcd if *name == "written" => report.budget(title, pair, etcd),
+            Target::AtMostEtcd if *name == "written" => report.budget(title, pair, etcd * NEW_STORE_BYTES_FACTOR),
             Target::AtMostEtcd => report.row(title, pair, Some(etcd)),
             Target::AtMost(max) => report.budget(title, pair, *max),
         }

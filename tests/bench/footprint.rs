@@ -35,8 +35,8 @@ impl SmallStore {
     /// Measures a server binary.
     pub fn measure(binary: &Path) -> SmallStore {
         let mut server = start_idle(binary.to_owned());
-        // Let the server finish its startup work and release the memory that it needed for it.
-        std::thread::sleep(Duration::from_millis(2500));
+        // Let the server finish its startup work, prepare its spares, and release the memory that it needed for that.
+        std::thread::sleep(Duration::from_secs(5));
         let idle = Memory::of(&server).resident;
         let fresh = on_disk(server.data_dir());
         let puts: Vec<_> = (0..KEYS).map(|n| put(format!("/registry/pods/default/{n:05}"), vec![b'x'; 256])).collect();

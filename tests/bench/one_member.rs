@@ -49,7 +49,11 @@ pub fn missed_targets(samples: &Samples) -> Missed {
     let written = |store: Store| samples.median("put-1000", Generator::Light, store, "written_kb");
     let peak = samples.sorted("put-1k", Generator::Light, Store::Bramble, "peak_mb").pop();
     let checks = [
-        at_most("bytes per put, times etcd's", ratio(written(Store::Bramble), written(Store::Etcd)), 1.0),
+        at_most(
+            "bytes per put, times etcd's",
+            ratio(written(Store::Bramble), written(Store::Etcd)),
+            targets::NEW_STORE_BYTES_FACTOR,
+        ),
         at_most("highest RSS with 1000 writers, MB", peak, targets::BUSY_RSS_MB),
         process("binary_mb", targets::BINARY_MB),
         process("idle_mb", targets::IDLE_RSS_MB),

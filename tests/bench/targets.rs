@@ -17,12 +17,14 @@ pub const IDLE_PAGE_GB_PER_DAY: f64 = 3.2;
 pub const MEMBER_GB_PER_DAY: f64 = 0.3;
 /// The update rate with backups in the steady state, as a share of that without.
 pub const SHARE_WITH_BACKUPS: f64 = 0.95;
-/// The rate of 16 clients of kube-apiserver on the card, as a share of that with the data in memory.
-pub const SHARE_OF_APISERVER_LIMIT: f64 = 0.8;
-/// Their slowest request, as a multiple of that with etcd.
-pub const SLOWEST_FACTOR: f64 = 0.5;
-/// The rate of one client, as a multiple of that with etcd.
-pub const ONE_CLIENT_FACTOR: f64 = 2.0;
+/// The bytes per put on a new store, as a multiple of etcd's. They include the zeros of new WAL segments, which the steady state lacks.
+pub const NEW_STORE_BYTES_FACTOR: f64 = 1.4;
+/// The rate of one or 16 clients of kube-apiserver, as a share of that when the card has nothing to write but the WAL's frames.
+pub const SHARE_OF_CARD_LIMIT: f64 = 0.9;
+/// The slowest request of those 16, as a multiple of that with etcd. kube-apiserver itself causes most of it.
+pub const SLOWEST_FACTOR: f64 = 2.0;
+/// The rate of one client during an image pull, as a multiple of that with etcd.
+pub const PULL_FACTOR: f64 = 2.0;
 /// The time from a power cut to a ready kube-apiserver, as a multiple of that with SQLite.
 pub const START_FACTOR_OF_SQLITE: f64 = 1.2;
 

@@ -3,7 +3,7 @@
 use super::chart::{self, Bar, Panel, Scale};
 use super::tables::with_provenance;
 use super::{Measured, reports};
-use crate::apiserver::{self, CREATE, LIMIT, PULL, START};
+use crate::apiserver::{self, CARD_LIMIT, CREATE, LIMIT, LONG, PULL, START};
 use crate::bad_board::{self, Case};
 use crate::results;
 use crate::samples::Samples;
@@ -14,13 +14,18 @@ use crate::wear::switch::{self, Setup};
 /// The rates and latencies at kube-apiserver.
 pub fn requests(measured: &Measured) -> Option<String> {
     let task = |title, load, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(load, setup.store(), figure));
-    let mut many = task("16 clients: Deployments a second (more is better)", CREATE, "many_rate")?;
-    let value = measured.apiserver(LIMIT, Store::Bramble, "many_rate")?;
-    many.bars.push(Bar { label: "The limit: no card", value, is_bramble: false });
+    let with_limits = |title, figure| {
+        let mut panel = task(title, CREATE, figure)?;
+        for (label, load) in [("The card's limit", CARD_LIMIT), ("No card", LIMIT)] {
+            panel.bars.push(Bar { label, value: measured.apiserver(load, Store::Bramble, figure)?, is_bramble: false });
+        }
+        Some(panel)
+    };
     let panels = [
-        many,
+        with_limits("16 clients for 10 s: Deployments a second (more is better)", "many_rate")?,
         task("Their slowest request, in seconds (less is better)", CREATE, "many_slowest_s")?,
-        task("One client: Deployments a second", CREATE, "one_rate")?,
+        task("16 clients for 60 s: Deployments a second", LONG, "long_rate")?,
+        with_limits("One client: Deployments a second", "one_rate")?,
         task("One client during an image pull: Deployments a second", PULL, "pull_rate")?,
         task("Its slowest request, in seconds", PULL, "pull_slowest_s")?,
     ];

@@ -87,7 +87,12 @@ impl Setup {
 
     /// Starts a new store within `dir`.
     pub fn start_server(self, dir: &Path) -> Server {
-        let builder = Server::builder().binary(self.store().binary()).data_dir(dir.join("data"));
+        self.start_server_with(Server::builder(), dir)
+    }
+
+    /// Like [`Setup::start_server`], with the further settings of `builder`.
+    pub fn start_server_with(self, builder: Builder, dir: &Path) -> Server {
+        let builder = builder.binary(self.store().binary()).data_dir(dir.join("data"));
         match self {
             Setup::Before => start_kine(builder, KineDriver::Sqlite("NORMAL")),
             Setup::Etcd => builder.security(Security::Mutual).flag("--snapshot-count=10000").start(),
