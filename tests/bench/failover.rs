@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::Missed;
 use super::report::Report;
+use super::store::K3S_ETCD_TIMEOUTS;
 use super::targets::QUORUM_RETURN_MS;
 use crate::support::Client;
 use crate::support::cluster::members::{Address, Cluster};
@@ -27,8 +28,6 @@ const OUTAGE: Duration = Duration::from_secs(16);
 /// The time between the boards' starts after a power cut.
 const BOOT_GAP: Duration = Duration::from_secs(20);
 const ROUND_OFFSET: Duration = Duration::from_millis(2300);
-/// With shorter timeouts, etcd would notice sooner than it does in k3s.
-const K3S_TIMEOUTS: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=5000"];
 const SLOW_SYNC: Duration = Duration::from_secs(2);
 /// A cluster with slow syncs that has no leader after this long is reported as failed.
 const SLOW_ELECTION_LIMIT: Duration = Duration::from_secs(60);
@@ -123,7 +122,7 @@ fn write_pauses(side: Side, rounds: usize, fault: fn(&mut Cluster, Id)) -> Vec<[
 
 /// The result of `outage` for each round. The rounds mostly wait, so they overlap, each on a cluster of its own.
 fn quorum_pauses(side: Side, rounds: usize, outage: fn(&mut Cluster, usize) -> f64) -> Vec<f64> {
-    let flags: &[&str] = if side == Side::Etcd { &K3S_TIMEOUTS } else { &[] };
+    let flags: &[&str] = if side == Side::Etcd { &K3S_ETCD_TIMEOUTS } else { &[] };
     let builder = |_| flags.iter().fold(as_installed(side.binary()), |builder, flag| builder.flag(*flag));
     let round = |round: usize| {
         std::thread::sleep(ROUND_OFFSET * round as u32);

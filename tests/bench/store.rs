@@ -10,6 +10,9 @@ use crate::support::requests::put;
 use crate::support::server::{Builder, KineDriver, free_port};
 use crate::support::{Server, oracle};
 
+/// The timeouts that k3s gives its embedded etcd.
+pub const K3S_ETCD_TIMEOUTS: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=5000"];
+
 /// A server binary and its configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

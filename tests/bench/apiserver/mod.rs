@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::DefragmentRequest;
+use bramble::wal;
 
 use crate::Missed;
 use crate::backup_log::back_up;
@@ -43,9 +44,8 @@ const TASK_TIME: Duration = Duration::from_secs(10);
 const LONG_TIME: Duration = Duration::from_secs(60);
 /// The idle time before each task, in which a store may finish its background work.
 const REST: Duration = Duration::from_secs(7);
-/// More WAL segments than the tasks fill, and their length.
+/// More WAL segments than the tasks fill.
 const PREPARED_SPARES: u64 = 20;
-const SEGMENT_BYTES: usize = 4 << 20;
 /// One request can wait for seconds during a pull.
 const PULL_TIME: Duration = Duration::from_secs(30);
 const STORED_MEGABYTES: [usize; 2] = [30, 300];
@@ -130,8 +130,9 @@ fn create_at_card_limit(setup: Setup) -> Figures {
     let wal_dir = card.path().join("wal");
     let mut server = setup.start_server_with(Server::builder().flag(format!("--wal-dir={}", wal_dir.display())), dir.path());
     server.terminate();
+    let zeros = vec![0; usize::try_from(wal::Options::default().segment_bytes).unwrap()];
     for number in 1..=PREPARED_SPARES {
-        std::fs::write(wal_dir.join(format!("{:016x}.spare", number << 8)), vec![0; SEGMENT_BYTES]).unwrap();
+        std::fs::write(wal_dir.join(format!("{:016x}.spare", number << 8)), &zeros).unwrap();
     }
     card.empty_caches();
     server.restart();

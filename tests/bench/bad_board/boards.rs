@@ -16,6 +16,7 @@ use tempfile::TempDir;
 use super::case::{Case, Event};
 use super::requests::{self, Requests};
 use crate::results;
+use crate::store::K3S_ETCD_TIMEOUTS;
 use crate::support::cluster::members::{Address, Cluster, name};
 use crate::support::cluster::net::Id;
 use crate::support::corruption::db_path;
@@ -46,7 +47,6 @@ const GENERATED: [(&str, &str); 4] = [
 /// The timings that it generates for those elections.
 const GENERATED_TIMINGS: [&str; 3] =
     ["--leader-elect-lease-duration=30s", "--leader-elect-renew-deadline=24s", "--leader-elect-retry-period=5s"];
-const EMBEDDED_ETCD: [&str; 3] = ["--heartbeat-interval=500", "--election-timeout=5000", "--watch-progress-notify-interval=5s"];
 
 const STALL: Duration = Duration::from_secs(60);
 /// How long a board is silent or a card is unusable: long enough to lose an election with either timings.
@@ -269,7 +269,7 @@ pub fn configure(builder: Builder, side: Side, dir: &Path) -> Builder {
         Side::Bramble => GENERATED.into_iter().fold(builder.installed(), |builder, (name, value)| builder.env(name, value)),
         Side::Etcd => {
             let builder = builder.flag(format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port()));
-            EMBEDDED_ETCD.into_iter().fold(builder, Builder::flag)
+            K3S_ETCD_TIMEOUTS.into_iter().fold(builder, Builder::flag).flag("--watch-progress-notify-interval=5s")
         }
     }
 }
