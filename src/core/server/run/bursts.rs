@@ -11,7 +11,7 @@ const BUSY_DIVISOR: u32 = 5;
 /// The disk is idle once the WAL has not been busy for this long. A chart's installation has shorter pauses.
 const QUIET_TIME: Duration = Duration::from_secs(3);
 /// The mean duration from which a burst's syncs are slow. A faster disk has time for background work too.
-const SLOW_SYNC: Duration = Duration::from_millis(4);
+const SLOW_MEAN_SYNC: Duration = Duration::from_millis(4);
 
 /// Samples the WAL's activity.
 pub(super) struct Bursts {
@@ -53,7 +53,7 @@ impl Bursts {
     pub fn is_short_and_slow(&self, activity: Activity, max_bytes: u64) -> bool {
         let Some(start) = self.burst_start else { return false };
         let syncs = u32::try_from(activity.syncs - start.syncs).unwrap_or(u32::MAX);
-        activity.bytes - start.bytes < max_bytes && activity.sync_time - start.sync_time >= SLOW_SYNC * syncs
+        activity.bytes - start.bytes < max_bytes && activity.sync_time - start.sync_time >= SLOW_MEAN_SYNC * syncs
     }
 }
 
