@@ -130,4 +130,16 @@ mod tests {
         assert_eq!(response, b"\xc2\x07\x06\x08\x08\x12\0\x1a\0\xca\x07\x0e\x0a\x09\x08\x01\x10\x02\x1d\x03\0\0\0\x12\x01x");
         assert_eq!(PeerAnswer::decode(&response[..]), Ok(PeerAnswer::default()));
     }
+
+    #[test]
+    fn report_with_a_counter_near_its_end_is_out_of_range() {
+        let valid = LogReport { term: 8, ..LogReport::default() };
+        assert!(valid.is_in_range());
+        assert!(!LogReport { term: u64::MAX, ..valid }.is_in_range());
+        for (term, index) in [(u64::MAX, 1), (1, u64::MAX)] {
+            let entry = EntryDigest { term, index, checksum: None };
+            assert!(!LogReport { last: entry, ..valid }.is_in_range());
+            assert!(!LogReport { applied: entry, ..valid }.is_in_range());
+        }
+    }
 }
