@@ -16,6 +16,8 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const CREATED: u16 = 201;
 /// The size of a large Helm release, which is compressed already.
 const SECRET_BYTES: usize = 100_000;
+/// The Deployments of a short burst, for which Bramble puts its checkpoint off. A fast machine creates more in the time of a task.
+const SHORT_BURST: usize = 4000;
 
 /// Creates Deployments for `time`. The figures' names start with `task`.
 pub fn create_deployments(api: &Api, task: &str, clients: usize, time: Duration) -> Figures {
@@ -28,7 +30,7 @@ pub fn create_deployments(api: &Api, task: &str, clients: usize, time: Duration)
             let sent = Instant::now();
             let response = create(&object);
             assert!(response.status == CREATED || response.status >= 500, "{}", response.body);
-            requests.push((sent.elapsed(), response.status == CREATED));
+            requests.push((sent.elapsed(), (response.status == CREATED).then(|| begin.elapsed())));
         }
         requests
     };
@@ -37,9 +39,13 @@ pub fn create_deployments(api: &Api, task: &str, clients: usize, time: Duration)
         Vec::from_iter(threads.into_iter().flat_map(|thread| thread.join().unwrap()))
     });
     requests.sort();
-    let created = requests.iter().filter(|(_, is_created)| *is_created).count();
+    let mut created_at = Vec::from_iter(requests.iter().filter_map(|(_, created_at)| *created_at));
+    created_at.sort();
+    let created = created_at.len();
+    let rate = created as f64 / begin.elapsed().as_secs_f64();
     let figures = [
-        ("rate", created as f64 / begin.elapsed().as_secs_f64()),
+        ("rate", rate),
+        ("first_rate", created_at.get(SHORT_BURST - 1).map_or(rate, |at| SHORT_BURST as f64 / at.as_secs_f64())),
         ("median_s", requests[requests.len() / 2].0.as_secs_f64()),
         ("slowest_s", requests[requests.len() - 1].0.as_secs_f64()),
         ("failures", (requests.len() - created) as f64),

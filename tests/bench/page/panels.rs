@@ -14,17 +14,23 @@ use crate::wear::switch::{self, Setup};
 /// The rates and latencies at kube-apiserver.
 pub fn requests(measured: &Measured) -> Option<String> {
     let task = |title, load, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(load, setup.store(), figure));
+    let limit =
+        |label, load, figure| Some(Bar { label, value: measured.apiserver(load, Store::Bramble, figure)?, is_bramble: false });
     let with_limits = |title, figure| {
         let mut panel = task(title, CREATE, figure)?;
-        for (label, load) in [("The card's limit", CARD_LIMIT), ("No card", LIMIT)] {
-            panel.bars.push(Bar { label, value: measured.apiserver(load, Store::Bramble, figure)?, is_bramble: false });
-        }
+        panel.bars.extend([limit("The card's limit", CARD_LIMIT, figure)?, limit("No card", LIMIT, figure)?]);
         Some(panel)
     };
+    let mut short_burst = by_setup("Their rate for the first 4,000 Deployments", &[Setup::LowWear], |setup| {
+        measured.apiserver(CREATE, setup.store(), "many_first_rate")
+    })?;
+    short_burst.bars.push(limit("The card's limit", CARD_LIMIT, "many_first_rate")?);
     let panels = [
         with_limits("16 clients for 10 s: Deployments a second (more is better)", "many_rate")?,
         task("Their slowest request, in seconds (less is better)", CREATE, "many_slowest_s")?,
+        short_burst,
         task("16 clients for 60 s: Deployments a second", LONG, "long_rate")?,
+        task("Their slowest request, in seconds", LONG, "long_slowest_s")?,
         with_limits("One client: Deployments a second", "one_rate")?,
         task("One client during an image pull: Deployments a second", PULL, "pull_rate")?,
         task("Its slowest request, in seconds", PULL, "pull_slowest_s")?,
