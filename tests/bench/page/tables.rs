@@ -1,7 +1,7 @@
 //! The blocks that are computed from samples.
 
 use super::{Measured, markdown, provenance};
-use crate::apiserver::{CREATE, PULL, SETUPS, START};
+use crate::apiserver::{CREATE, LONG, PULL, SETUPS, START};
 use crate::card::{self, Scenario};
 use crate::samples::{Generator, Samples};
 use crate::store::Store;
@@ -29,8 +29,9 @@ pub fn with_provenance(table: &str, benchmark: &str, samples: &Samples) -> Optio
 /// The README's comparison with k3s's own stores.
 pub fn headline(measured: &Measured) -> Option<String> {
     let rows = [
-        ("16 clients: Deployments created a second", CREATE, "many_rate"),
+        ("16 clients for 10 s: Deployments created a second", CREATE, "many_rate"),
         ("Their slowest request, s", CREATE, "many_slowest_s"),
+        ("16 clients for 60 s: Deployments created a second", LONG, "long_rate"),
         ("One client: Deployments created a second", CREATE, "one_rate"),
         ("The same during an image pull", PULL, "pull_rate"),
         ("From a power cut to a ready API server, with 30 MB, s", START, "ready_30_s"),
