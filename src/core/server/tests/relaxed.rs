@@ -134,9 +134,9 @@ fn relaxed_writes_are_synced_at_the_interval() {
     let handle = server.handle();
     put(&handle, "strict", "").unwrap();
     put(&handle, "r/a", "1").unwrap();
-    let before = rig.disk.counts().syncs;
+    let before = rig.wal_syncs();
     let mut waited = Duration::ZERO;
-    while rig.disk.counts().syncs == before {
+    while rig.wal_syncs() == before {
         // The event loop sees each step before the next.
         rig.clock.advance(Duration::from_millis(100));
         waited += Duration::from_millis(100);

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use crate::server::handle::Handle;
 use crate::server::io::NoPeers;
 use crate::server::startup::{Discovery, Server, Tuning};
-use crate::wal::NoObserver;
+use crate::wal::Observer;
 
 /// The last flag lets tests use tiny segments. [`Rig::use_default_wal`] removes it.
 const OWN_FLAGS: [&str; 3] = ["--heartbeat-interval=10", "--election-timeout=100", "--wal-page-size=0"];
@@ -30,9 +31,19 @@ pub struct Rig {
     pub clock: Arc<SimClock>,
     pub tuning: Tuning,
     pub on_corruption: OnCorruption,
+    wal_syncs: Arc<SyncCounter>,
     host: Host,
     dir: tempfile::TempDir,
     flags: Vec<String>,
+}
+
+#[derive(Default)]
+struct SyncCounter(AtomicU64);
+
+impl Observer for SyncCounter {
+    fn synced(&self, _: u64, _: Duration) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 impl Rig {
@@ -45,7 +56,16 @@ impl Rig {
         let flags = OWN_FLAGS.iter().chain(flags).map(|flag| (*flag).to_owned()).collect();
         // Simulated power failures do not affect the LMDB file, so a tmpfs is enough.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-        Rig { disk, clock, tuning: Tuning::default(), on_corruption: OnCorruption::Repair, host, dir, flags }
+        Rig {
+            disk,
+            clock,
+            tuning: Tuning::default(),
+            on_corruption: OnCorruption::Repair,
+            wal_syncs: Arc::default(),
+            host,
+            dir,
+            flags,
+        }
     }
 
     /// Uses checkpoints and segments so small that a short run creates many.
@@ -85,7 +105,7 @@ impl Rig {
             &config,
             &ExtraConfig { on_corruption: self.on_corruption, ..ExtraConfig::of(&config) },
             self.host.clone(),
-            Arc::new(NoObserver),
+            self.wal_syncs.clone(),
             self.tuning,
             Discovery::EMPTY,
             |_| Ok(Box::new(NoPeers)),
@@ -105,6 +125,11 @@ impl Rig {
             self.clock.advance(STEP);
             thread::sleep(STEP);
         }
+    }
+
+    /// The syncs of the WAL's entries. The disk also counts those of spare segments, which another thread prepares.
+    pub fn wal_syncs(&self) -> u64 {
+        self.wal_syncs.0.load(Ordering::Relaxed)
     }
 
     pub fn wal_dir(&self) -> PathBuf {
