@@ -1,6 +1,9 @@
 //! Command output on a single k3s server, during and after the default switch.
 
 use super::site::Site;
+use super::start::Start;
+use crate::support::interrupt::Interrupter;
+use crate::support::server::Server;
 
 /// Runs `command` on a terminal of 80 columns, and answers yes.
 fn on_terminal(site: &Site, command: &str) -> String {
@@ -33,4 +36,31 @@ fn system_plan_is_short_and_status_leads_to_the_page() {
         );
     }
     assert!(unprivileged("status --check -w json").text().contains("client-certificate"));
+}
+
+/// A command can meet each of these states while the service starts in the background.
+#[test]
+fn system_unfinished_first_start_is_an_empty_store() {
+    const READY: &str = "ready to serve";
+    let Some(site) = Start::Sqlite.boot() else { return };
+    site.ok("systemctl stop bramble; cd /var/lib/bramble; mv member/wal /root");
+    site.refuses("bramble k3s switch --yes", 1, "store is damaged");
+
+    let interrupter = Interrupter::new();
+    for step in 1.. {
+        let dir = tempfile::tempdir().unwrap();
+        let log = interrupter.run(Server::builder(), dir.path(), step, READY);
+        println!("{log}");
+        site.ok(&format!("rm -rf /var/lib/bramble/member; cp -r {}/. /var/lib/bramble", dir.path().display()));
+        site.ok("bramble k3s switch --dry-run");
+        if log.contains(READY) {
+            assert!(step > 5, "the library missed the calls");
+            break;
+        }
+    }
+
+    site.ok("cd /var/lib/bramble; rm -r member; mkdir -p member/snap; echo foreign >member/snap/db");
+    site.refuses("bramble k3s switch --yes", 1, "store is damaged");
+    site.ok("rm /var/lib/bramble/member/snap/db; bramble k3s switch --yes");
+    site.assert_serves_all();
 }

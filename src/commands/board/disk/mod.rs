@@ -111,6 +111,8 @@ impl DiskArgs {
             Refusal::PresentIsDamaged => {
                 failure("the present store is damaged").remedy("Repair it first, as `sudo bramble status` says")
             }
+            Refusal::PresentIsUnfinished => failure("the service has not finished its first start")
+                .remedy(format!("Run `sudo systemctl start bramble`, and then `{command}`")),
             Refusal::PresentIsMember => {
                 failure("this board's cluster relies on the present store").remedy(format!("Run `{command} --keep present`"))
             }
@@ -184,6 +186,7 @@ fn member_name(store: &Store) -> Option<&str> {
 fn describe(store: &Store) -> String {
     match store {
         Store::Missing => "none".into(),
+        Store::Unfinished => "unused".into(),
         Store::Unreadable(cause) | Store::Corrupt { cause, .. } => format!("damaged: {cause}"),
         Store::Intact(store) if store.usage.is_none() => "unused".into(),
         Store::Intact(store) => format!("{} at revision {}", counted(store.keys, "key"), store.revision),

@@ -48,6 +48,8 @@ pub enum Refusal {
     NothingToKeep,
     /// A copy of the present store could not be verified.
     PresentIsDamaged,
+    /// There is nothing to copy yet.
+    PresentIsUnfinished,
     /// The board's cluster relies on the votes and entries in the present store.
     PresentIsMember,
 }
@@ -69,6 +71,7 @@ pub fn decide(present: &Store, disk: &Store, keep: Option<Keep>) -> Result<DiskA
     match (keep, present, disk) {
         (Keep::Present, Store::Missing, _) | (Keep::Disk, _, Store::Missing) => Err(Refusal::NothingToKeep),
         (Keep::Present, Store::Intact(_), _) => Ok(DiskAction::Move),
+        (Keep::Present, Store::Unfinished, _) => Err(Refusal::PresentIsUnfinished),
         (Keep::Present, ..) => Err(Refusal::PresentIsDamaged),
         (Keep::Disk, Store::Intact(store), _) if !store.is_alone() && !is_continued_by(store, disk) => {
             Err(Refusal::PresentIsMember)
@@ -79,7 +82,7 @@ pub fn decide(present: &Store, disk: &Store, keep: Option<Keep>) -> Result<DiskA
 
 /// Whether `store` may hold anything of value. A damaged one may.
 pub fn holds_data(store: &Store) -> bool {
-    !matches!(store, Store::Missing | Store::Intact(Summary { usage: None, .. }))
+    !matches!(store, Store::Missing | Store::Unfinished | Store::Intact(Summary { usage: None, .. }))
 }
 
 /// Whether both stores are intact, and the same member at the same revision.
@@ -98,7 +101,7 @@ mod tests {
     use crate::board::machine::store::Usage;
     use bramble_core::pb::etcdserverpb::Member;
 
-    const KINDS: [&str; 7] = ["missing", "unused", "used", "other", "member", "later member", "damaged"];
+    const KINDS: [&str; 8] = ["missing", "unfinished", "unused", "used", "other", "member", "later member", "damaged"];
 
     fn store(kind: &str) -> Store {
         let intact = |keys: usize, members: u64| {
@@ -108,6 +111,7 @@ mod tests {
         };
         match kind {
             "missing" => Store::Missing,
+            "unfinished" => Store::Unfinished,
             "unused" => intact(0, 1),
             "used" => intact(1002, 1),
             "other" => intact(402, 1),
@@ -132,6 +136,9 @@ mod tests {
             ("other", "used", Some(Keep::Present), Ok(DiskAction::Move)),
             ("used", "missing", Some(Keep::Disk), Err(Refusal::NothingToKeep)),
             ("damaged", "missing", None, Err(Refusal::PresentIsDamaged)),
+            ("unfinished", "missing", None, Err(Refusal::PresentIsUnfinished)),
+            ("unfinished", "used", None, Ok(DiskAction::Adopt)),
+            ("used", "unfinished", None, Ok(DiskAction::Move)),
             ("later member", "member", Some(Keep::Disk), Err(Refusal::PresentIsMember)),
             ("member", "later member", Some(Keep::Disk), Ok(DiskAction::AdoptInstead)),
         ] {
@@ -148,7 +155,7 @@ mod tests {
                 Ok(DiskAction::AwaitRestore) => vec![present, disk],
                 Ok(DiskAction::Move) | Err(_) => vec![],
             };
-            assert!(given_up.iter().all(|kind| ["missing", "unused"].contains(kind)), "{present}, {disk}");
+            assert!(given_up.iter().all(|kind| ["missing", "unfinished", "unused"].contains(kind)), "{present}, {disk}");
         }
     }
 }

@@ -45,7 +45,7 @@ impl Present {
             Store::Missing if config.dirs().staging().exists() && Path::new(SALVAGE).exists() => {
                 Present::Salvaged(reader.open_file(Path::new(SALVAGE))?.contents)
             }
-            Store::Missing => Present::Missing,
+            Store::Missing | Store::Unfinished => Present::Missing,
             Store::Unreadable(why) => Present::Unreadable(why),
             Store::Corrupt { contents, cause, losses, .. } => Present::Corrupt { contents, cause, losses },
             Store::Intact(Summary { revision, keys, .. }) => Present::Intact(Contents { revision, keys }),

@@ -13,12 +13,13 @@ use super::{CheckpointBuilder, LEASE_CONFIG};
 use crate::backend::Backend;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
+use crate::host::Host;
 use crate::mvcc::Stats;
 use crate::raft::Index;
 use crate::server::kubernetes::{Bootstrap, stored_bootstrap};
 use crate::server::state::{LoadedState, StateView};
 use crate::server::storage::checkpoint::Stored;
-use crate::server::storage::wal_dir;
+use crate::server::storage::{has_had_wal, has_wal, wal_dir};
 use crate::wal::{self, Checkpointed, Identity};
 
 /// A data directory that no server can open while this value exists. It must outlive any view taken from it.
@@ -110,6 +111,13 @@ impl StoppedMember {
             is_live_copy: false,
             _lock: None,
         }
+    }
+
+    /// Whether the member's first start has yet to create its WAL. The files then hold nothing, and a start continues with them.
+    pub fn is_unfinished(&mut self) -> bool {
+        !has_had_wal(&DataDir::of_member(&self.member))
+            && has_wal(&Host::real(), &self.wal).is_ok_and(|exists| !exists)
+            && self.open_checkpoint().and_then(|backend| Stored::read(&backend)).is_ok_and(|stored| stored.identity.is_none())
     }
 
     /// Checks every page and row of the checkpoint and every WAL frame that a start needs, and replays the WAL in memory.

@@ -20,11 +20,8 @@ use crate::server::progress;
 use crate::server::repair_log::Stage;
 use crate::server::state::LoadedState;
 use crate::server::storage::checkpoint::Stored;
-use crate::server::storage::{WAL_NUMBERS, wal_dir};
+use crate::server::storage::{self, WAL_NUMBERS, wal_dir};
 use crate::wal::{Checkpointed, Recovery, Unopened, Wal};
-
-/// More than the size in bytes of a checkpoint that has had no commit, at any page size.
-const MAX_NEW_CHECKPOINT_BYTES: u64 = 256 << 10;
 
 /// The result of [`Startup::inspect`].
 pub(super) struct Inspection<'a> {
@@ -49,8 +46,7 @@ impl<'a> Startup<'a> {
     /// # Errors
     /// A fault that says nothing about the data, such as a missing permission.
     pub fn inspect(&self) -> Result<Inspection<'a>, Fault> {
-        let exists = |number| Wal::exists(self.host, &wal_dir(&self.dirs.wal, number));
-        let has_wal = WAL_NUMBERS.into_iter().try_fold(false, |found, number| exists(number).map(|exists| found || exists))?;
+        let has_wal = storage::has_wal(self.host, &self.dirs.wal)?;
         let loaded = match self.load(has_wal) {
             Err(defect) if defect.is_corruption() => return self.classify(defect, has_wal),
             loaded => loaded?,
@@ -81,14 +77,9 @@ impl<'a> Startup<'a> {
         Ok(Loaded { stored, state, wal, was_erased })
     }
 
-    /// Whether the directory has a file that only a member with a WAL writes. A replacement starts empty on purpose.
+    /// A replacement starts empty on purpose.
     fn has_held_data(&self) -> bool {
-        let dirs = self.dirs;
-        let has_traces = dirs.repair_log().exists()
-            || dirs.boot_marker().exists()
-            || Backend::has_had_commit(&dirs.db)
-            || fs::metadata(&dirs.db).is_ok_and(|file| file.len() > MAX_NEW_CHECKPOINT_BYTES);
-        has_traces && self.repairs.record().stage() != Some(Stage::SetAside)
+        storage::has_had_wal(self.dirs) && self.repairs.record().stage() != Some(Stage::SetAside)
     }
 
     fn read_wal(&self, stored: &Stored, was_blank: bool) -> Result<Unopened<'a>, Fault> {

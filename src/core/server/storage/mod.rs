@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::backend;
+use crate::backend::{self, Backend};
 use crate::data_dir::DataDir;
 use crate::error::{Fault, FaultKind};
 use crate::host::{DeviceMeter, DeviceWear, Host};
@@ -26,6 +26,9 @@ pub(super) const FIRST_TERM: Term = Term(1);
 /// The numbers that a checkpoint can give its WAL. A member starts with 0, and each installed snapshot
 /// switches between 1 and 2, so that old directories do not accumulate.
 pub(super) const WAL_NUMBERS: [u64; 3] = [0, 1, 2];
+
+/// More than the size in bytes of a checkpoint that has had no commit, at any page size.
+const MAX_NEW_CHECKPOINT_BYTES: u64 = 256 << 10;
 
 /// Disk space that a snapshot must leave for its WAL, the current state and other processes.
 const SNAPSHOT_RESERVE_BYTES: u64 = 8 << 20;
@@ -40,6 +43,19 @@ pub(super) fn wal_dir(root: &Path, number: u64) -> PathBuf {
 
 pub(super) fn next_wal_number(number: u64) -> u64 {
     if number == 1 { 2 } else { 1 }
+}
+
+/// Whether the WAL root holds a WAL with any number.
+pub(super) fn has_wal(host: &Host, root: &Path) -> Result<bool, Fault> {
+    WAL_NUMBERS.into_iter().try_fold(false, |found, number| Ok(Wal::exists(host, &wal_dir(root, number))? || found))
+}
+
+/// Whether the store has a file that only a member with a WAL writes.
+pub(super) fn has_had_wal(dirs: &DataDir) -> bool {
+    dirs.repair_log().exists()
+        || dirs.boot_marker().exists()
+        || Backend::has_had_commit(&dirs.db)
+        || dirs.db.metadata().is_ok_and(|file| file.len() > MAX_NEW_CHECKPOINT_BYTES)
 }
 
 /// The location and ownership of a running member's files.

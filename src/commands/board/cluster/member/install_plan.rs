@@ -218,7 +218,7 @@ impl InstallFacts {
 /// Why a store may be worth keeping, as a phrase that follows "the store".
 fn value_of(store: &Store) -> Option<String> {
     match store {
-        Store::Missing => None,
+        Store::Missing | Store::Unfinished => None,
         Store::Unreadable(why) | Store::Corrupt { cause: why, .. } => Some(format!("cannot be read: {why}")),
         Store::Intact(store) if !store.has_contents() => None,
         Store::Intact(Summary { usage, keys, .. }) => {

@@ -90,7 +90,7 @@ fn read_own_member(service: &Service, unit: &Unit) -> Result<Probe> {
             return Ok(Probe { target, cluster_id, member_id, revision, index, members, has_quorum: false });
         }
         Store::Intact(_) => "this board's member was removed from its cluster, or has not received its data".into(),
-        Store::Missing => "this board has no store".into(),
+        Store::Missing | Store::Unfinished => "this board has no store".into(),
         Store::Unreadable(why) | Store::Corrupt { cause: why, .. } => format!("this board's store cannot be read: {why}"),
     };
     Err(failure(problem).remedy(OTHER_REMEDIES))

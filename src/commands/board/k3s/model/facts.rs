@@ -97,8 +97,10 @@ impl StoreKind {
     pub fn of(service: &Service, store: &Store, journal: Option<&Journal>) -> StoreKind {
         match store {
             _ if service.config.initial_cluster.len() > 1 => StoreKind::Shared,
-            Store::Missing => StoreKind::Empty,
+            Store::Missing | Store::Unfinished => StoreKind::Empty,
             Store::Unreadable(_) | Store::Corrupt { .. } => StoreKind::Damaged,
+            // The first start lists the member a moment after it has created the WAL.
+            Store::Intact(store) if store.last_index == 0 && store.members.is_empty() => StoreKind::Empty,
             Store::Intact(store) if !store.is_alone() => StoreKind::Shared,
             Store::Intact(store) if journal.is_some_and(|journal| journal.copy == Some(store.cluster_id)) => StoreKind::Copy,
             Store::Intact(store) if store.has_contents() => StoreKind::Data,

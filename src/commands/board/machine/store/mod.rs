@@ -33,6 +33,8 @@ pub fn open_stopped(config: &Config) -> Result<StoppedMember, Fault> {
 #[derive(Clone)]
 pub enum Store {
     Missing,
+    /// The first start is in progress or was interrupted, and has stored nothing.
+    Unfinished,
     /// No consistent state is left, for this reason.
     Unreadable(String),
     /// The store is corrupt, and this state can be salvaged from it.
@@ -104,7 +106,7 @@ impl Store {
                 Err(fault) if fault.is_from_disk() => Ok(Store::Unreadable(fault.diagnosis())),
                 Err(fault) => Err(fault),
             };
-            if matches!(read, Ok(Store::Intact(_))) {
+            if matches!(read, Ok(Store::Intact(_) | Store::Unfinished)) {
                 break;
             }
         }
@@ -135,11 +137,14 @@ impl Store {
     pub fn intact(&self) -> Option<&Summary> {
         match self {
             Store::Intact(summary) => Some(summary),
-            Store::Missing | Store::Unreadable(_) | Store::Corrupt { .. } => None,
+            Store::Missing | Store::Unfinished | Store::Unreadable(_) | Store::Corrupt { .. } => None,
         }
     }
 
     fn read(member: &mut StoppedMember) -> Result<Store, Fault> {
+        if member.is_unfinished() {
+            return Ok(Store::Unfinished);
+        }
         Ok(match with_elapsed("Reading the store", || member.inspect())? {
             Condition::Intact(verified) => Store::Intact(Summary::of(&verified)),
             Condition::Corrupt { defect, salvage: Salvage { stats, losses, view, .. } } => Store::Corrupt {
