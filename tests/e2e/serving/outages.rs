@@ -138,6 +138,8 @@ fn service_is_described_only_for_its_own_endpoint() {
         ("SubState=dead\nLoadState=masked", "systemctl unmask"),
         ("SubState=stop-sigterm\nStatusText=stopping", "is stopping"),
         ("SubState=auto-restart\nResult=oom-kill\nStatusText=serving clients", "is failing: the kernel killed it"),
+        ("SubState=failed\nUnitFileState=enabled\nStatusText=failed: removed", "is failing: removed"),
+        ("SubState=failed\nUnitFileState=disabled\nStatusText=failed: removed", "is stopped."),
     ] {
         machine.set_service(&url, properties);
         machine.bramble(&format!("status --command-timeout=200ms --endpoints={url}")).failure(1, expected);

@@ -47,6 +47,8 @@ fn describe_unit(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding> {
         _ if unit.is_running() => return describe_running(unit, miss, endpoint),
         "masked" => stopped("bramble.service is masked.", "sudo systemctl unmask bramble && sudo systemctl start bramble"),
         "bad-setting" | "error" => failing("its unit file is invalid", "systemctl status bramble"),
+        // A failing service also ends in this state if the server exits while it is being turned off.
+        _ if unit.state == UnitState::Failed && is_disabled(unit) => describe_stop(unit, miss),
         _ if matches!(unit.state, UnitState::Restarting | UnitState::Failed) => describe_failure(unit),
         _ if unit.is_stopped() && !matches!(unit.property("Job"), "" | "0") => {
             starting("waiting for the network or for its data disk.", "systemctl list-jobs")
@@ -67,7 +69,7 @@ fn describe_stop(unit: &Unit, miss: &Miss) -> Finding {
             "bramble.service is stopped, and another server has its port, such as k3s's embedded etcd.",
             "sudo bramble k3s status",
         ),
-        (None, _) if unit.property("UnitFileState") == "disabled" && Path::new(CLUSTER_DROP_IN).exists() => {
+        (None, _) if is_disabled(unit) && Path::new(CLUSTER_DROP_IN).exists() => {
             let message = "bramble.service is turned off. If this board was removed from its cluster, only `bramble cluster add` brings \
                            it back. Otherwise, run `sudo systemctl enable --now bramble`.";
             critical("service-stopped", message, None)
@@ -145,6 +147,10 @@ fn describe_start(unit: &Unit) -> Finding {
         count => format!(". It has exited before (automatic restarts: {count}){}", quote_last_error()),
     };
     starting(&format!("{phase}{restarts}."), "sudo journalctl -u bramble -f")
+}
+
+fn is_disabled(unit: &Unit) -> bool {
+    unit.property("UnitFileState") == "disabled"
 }
 
 /// The cause that the server has reported before its exit.
