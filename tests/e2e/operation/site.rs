@@ -171,6 +171,9 @@ impl Site {
     /// A board's findings, without the notes. Asserts that any of them fails `status --check`.
     pub fn problems(&self, number: u8) -> Vec<Finding> {
         let output = self.run_on(number, "bramble status --check -w json");
+        if output.code == Some(0) && output.stdout.is_empty() {
+            return Vec::new();
+        }
         let status: Value = serde_json::from_str(&output.text()).unwrap_or_else(|_| panic!("{}{}", output.text(), output.stderr));
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let problems = status["findings"].as_array().unwrap().iter().filter(|finding| finding["severity"] != "note");
