@@ -64,7 +64,8 @@ check_healthy() {
 fingerprint() {
     local machine
     for machine in "${!init_pid[@]}"; do
-        echo "$machine: $(property InvocationID)"
+        # systemd forgets the last invocation of an inactive unit when it unloads that.
+        [ "$(property ActiveState)" = inactive ] || echo "$machine: $(property InvocationID)"
         inside sh -c 'find /etc/bramble* /etc/rancher /etc/systemd/system/bramble* /home/pi/bramble-cluster -type f -exec md5sum {} +
             ls -di /var/lib/private/* /var/lib/private/bramble/member /mnt/*/* /mnt/*/*/member; true' 2>/dev/null | sort
     done
