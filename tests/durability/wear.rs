@@ -1,7 +1,9 @@
 //! Writes that Bramble must avoid, and the status page's report of those that it makes.
 
 use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::thread::sleep;
+use std::time::Duration;
 
 use bramble::pb::etcdserverpb::CompactionRequest;
 use serde_json::Value;
@@ -43,25 +45,36 @@ fn compacted_rows_are_written_only_to_the_wal() {
     }
 }
 
-/// Syncing a directory commits the journal if anything in the file system has changed it.
+/// How many of 20 calls of `write` change the journal. Syncing a directory commits any such change in the file system.
+fn journal_commits(volume: &Volume, write: impl Fn()) -> usize {
+    let root = File::open(volume.path()).unwrap();
+    let round = |_: &u8| {
+        // A file's times change only with the kernel's tick, which is at most this long.
+        sleep(Duration::from_millis(10));
+        write();
+        let before = volume.written();
+        root.sync_all().unwrap();
+        (volume.written() - before).bytes > 0
+    };
+    // The first round commits earlier changes.
+    (0..=20).filter(round).filter(|number| *number > 0).count()
+}
+
+/// Some kernels journal a file's times in spite of the option, so a plain file shows what can be expected.
 #[test]
-fn system_serial_puts_leave_the_journal_alone_with_lazytime() {
+fn system_serial_puts_journal_no_more_than_a_plain_write() {
     for (options, is_lazy) in [("noatime", false), ("noatime,lazytime", true)] {
         let Some(volume) = Volume::mount_with(64 << 20, options) else { return };
+        let plain = File::create(volume.path().join("plain")).unwrap();
+        let unavoidable = journal_commits(&volume, || plain.write_all_at(b"value", 0).and_then(|()| plain.sync_data()).unwrap());
+        assert!(is_lazy || unavoidable > 10, "{unavoidable} commits with {options}");
+
         let server = Server::builder().data_dir(volume.path().join("data")).start();
         let client = server.client();
-        let root = File::open(volume.path()).unwrap();
-        let mut rounds = (0..20).map(|_| {
-            // The WAL has recorded the first put's sync by the time that it acknowledges the second.
-            (0..2).for_each(|_| drop(client.call(&put("key", "value"))));
-            let before = volume.written();
-            root.sync_all().unwrap();
-            (volume.written() - before).bytes
-        });
-        // The first round commits the changes of startup.
-        assert!(rounds.next().is_some());
-        let commits = rounds.filter(|bytes| *bytes > 0).count();
-        assert!(if is_lazy { commits < 5 } else { commits > 10 }, "{commits} commits with {options}");
+        // The WAL has recorded the first put's sync by the time that it acknowledges the second.
+        let commits = journal_commits(&volume, || (0..2).for_each(|_| drop(client.call(&put("key", "value")))));
+        assert!(commits < unavoidable + 5, "{commits} commits with {options}, and {unavoidable} for a plain file");
+        assert_eq!(server.data_dir().join("member/wal/synced.note").exists(), is_lazy, "{options}");
     }
 }
 
