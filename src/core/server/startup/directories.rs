@@ -14,7 +14,7 @@ use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 use crate::host::{Disk, Host, OsDisk, WritePath, disable_copy_on_write};
 use crate::server::progress;
-use crate::server::storage::{WAL_NUMBERS, wal_dir};
+use crate::server::storage::{WAL_NUMBERS, has_wal, wal_dir};
 use crate::wal::Wal;
 
 /// How long startup waits for an exiting process to release the data directory.
@@ -24,15 +24,13 @@ impl DataDir {
     /// Fails if a separate `--wal-dir` has outlived its data directory. Its entries would otherwise be
     /// replayed as this member's.
     pub(super) fn check_wal_is_empty(&self, host: &Host) -> Result<(), Fault> {
-        for number in WAL_NUMBERS {
-            if Wal::exists(host, &wal_dir(&self.wal, number))? {
-                return Err(Fault::new(format!(
-                    "{} holds the WAL of another store, but {} is new: restore the data directory, or empty the WAL \
-                     directory too to start with an empty store",
-                    self.wal.display(),
-                    self.root.display()
-                )));
-            }
+        if has_wal(host, &self.wal)? {
+            return Err(Fault::new(format!(
+                "{} holds the WAL of another store, but {} is new: restore the data directory, or empty the WAL \
+                 directory too to start with an empty store",
+                self.wal.display(),
+                self.root.display()
+            )));
         }
         Ok(())
     }
