@@ -143,7 +143,7 @@ objects() {
 
 # The same as stored, with their revisions, and Kubernetes's files.
 keys() {
-    inside bramble get /registry/ --prefix -w json | jq -c '.kvs[] | .key |= @base64d | select(.key | test("leases/|/events/|/tick-") | not)'
+    inside bramble get /registry/ --prefix -w json | jq -c '.kvs[] | .key |= @base64d | select(.key | test("/(leases/|peerserverleases/|events/|tick-)") | not)'
     inside sh -c 'cd /; sha256sum etc/kubernetes/pki/* var/lib/rancher/k3s/server/token; stat -c "%a %U %n" etc/kubernetes/pki/*'
 }
 
