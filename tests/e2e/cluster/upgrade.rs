@@ -30,6 +30,7 @@ const RELEASE_0_4: &str = "b71f30b1";
 const RELEASE_0_5: &str = "9bfe48e7";
 const RELEASE_0_6: &str = "5cf61663";
 const RELEASE_0_7: &str = "4e14aded";
+const RELEASE_0_8: &str = "ee43edfb";
 
 /// With so short a log, a restarted member needs a Raft snapshot.
 const SHORT_LOG: &str = "--snapshot-catchup-entries=10";
@@ -144,9 +145,15 @@ fn members_upgrade_one_at_a_time_from_5cf61663() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn members_upgrade_one_at_a_time_from_4e14aded() {
     upgrade_one_at_a_time(RELEASE_0_7);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn members_upgrade_one_at_a_time_from_ee43edfb() {
+    upgrade_one_at_a_time(RELEASE_0_8);
 }
 
 #[test]
@@ -162,9 +169,15 @@ fn linearizable_when_a_relay_target_dies_beside_5cf61663() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn linearizable_when_a_relay_target_dies_beside_4e14aded() {
     super::relay::check_relays_with(&released(RELEASE_0_7));
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn linearizable_when_a_relay_target_dies_beside_ee43edfb() {
+    super::relay::check_relays_with(&released(RELEASE_0_8));
 }
 
 /// Only upgraded members fail over early, and only they may send a forwarded proposal again.

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use super::{
-    OPERATIONS, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, SHORT_LOG, WORKLOAD, installed_snapshots,
-    released, under_load,
+    OPERATIONS, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, SHORT_LOG, WORKLOAD,
+    installed_snapshots, released, under_load,
 };
 use crate::support::cluster::members::Cluster;
 use crate::support::cluster::net::Id;
@@ -85,9 +85,15 @@ fn upgraded_member_heals_among_members_of_5cf61663() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn upgraded_member_heals_among_members_of_4e14aded() {
     assert_heals(under_test(), released(RELEASE_0_7), "cluster-repair-upgraded-4e14aded");
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn upgraded_member_heals_among_members_of_ee43edfb() {
+    assert_heals(under_test(), released(RELEASE_0_8), "cluster-repair-upgraded-ee43edfb");
 }
 
 #[test]
@@ -103,7 +109,13 @@ fn member_of_5cf61663_heals_among_upgraded_members() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn member_of_4e14aded_heals_among_upgraded_members() {
     assert_heals(released(RELEASE_0_7), under_test(), "cluster-repair-released-4e14aded");
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn member_of_ee43edfb_heals_among_upgraded_members() {
+    assert_heals(released(RELEASE_0_8), under_test(), "cluster-repair-released-ee43edfb");
 }

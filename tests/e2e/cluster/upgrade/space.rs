@@ -1,6 +1,6 @@
 //! A full store, or a bad card, in a cluster that still has a member of an earlier release.
 
-use super::{RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, released};
+use super::{RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, released};
 use crate::e2e::cluster::faults::InjectedFault::{DiskFull, DiskStall, KillAllDuringStall, TransferLeadership};
 use crate::e2e::cluster::faults::Role::{Follower, Leader};
 use crate::e2e::cluster::{DISK_BYTES, check_faults_on};
@@ -62,9 +62,15 @@ fn full_store_admits_cleanup_beside_5cf61663() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn full_store_admits_cleanup_beside_4e14aded() {
     assert_full_store_recovers(RELEASE_0_7, true);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn full_store_admits_cleanup_beside_ee43edfb() {
+    assert_full_store_recovers(RELEASE_0_8, true);
 }
 
 fn assert_linearizable_under_disk_faults(commit: &str) {
@@ -99,7 +105,13 @@ fn linearizable_under_disk_faults_beside_5cf61663() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn linearizable_under_disk_faults_beside_4e14aded() {
     assert_linearizable_under_disk_faults(RELEASE_0_7);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn linearizable_under_disk_faults_beside_ee43edfb() {
+    assert_linearizable_under_disk_faults(RELEASE_0_8);
 }

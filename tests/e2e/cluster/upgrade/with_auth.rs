@@ -8,7 +8,8 @@ use bramble::pb::authpb::permission::Type;
 use bramble::pb::etcdserverpb::{AuthStatusRequest, HashKvRequest, MoveLeaderRequest, StatusRequest};
 
 use super::{
-    OPERATIONS, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, SHORT_LOG, Step, released,
+    OPERATIONS, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, SHORT_LOG, Step,
+    released,
 };
 use crate::support::cluster::directory::Directory;
 use crate::support::cluster::members::{Cluster, until_slowly};
@@ -186,7 +187,13 @@ fn members_upgrade_one_at_a_time_from_5cf61663() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn members_upgrade_one_at_a_time_from_4e14aded() {
     upgrade_one_at_a_time(RELEASE_0_7);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn members_upgrade_one_at_a_time_from_ee43edfb() {
+    upgrade_one_at_a_time(RELEASE_0_8);
 }
