@@ -13,7 +13,7 @@ use crate::support::{Client, Server, fixtures, released};
 
 /// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another boot id, so its directory
 /// looks as it does after a power cut. Without `wal3`, recovery then skips revisions.
-const CASES: [&str; 17] = [
+const CASES: [&str; 19] = [
     "f171c9a-64bit-wal3-clean",
     "f171c9a-64bit-wal3-killed",
     "f171c9a-64bit-auth-clean",
@@ -31,6 +31,8 @@ const CASES: [&str; 17] = [
     "5cf61663-64bit-folded-killed",
     "4e14aded-64bit-auth-clean",
     "4e14aded-64bit-folded-killed",
+    "ee43edfb-64bit-auth-clean",
+    "ee43edfb-64bit-folded-killed",
 ];
 
 fn administrator(server: &Server, case: &str) -> Client {

@@ -1,6 +1,7 @@
 //! Fixtures of release 5cf61663: a server's description in its backups, and the records of its unfinished commands.
 
 mod release_0_7;
+mod release_0_8;
 
 use super::interrupted::interrupt;
 use super::new_card::{assert_is_customised, customise};
@@ -17,6 +18,14 @@ const KILLED: [(&str, &Row); 4] = [
     ("5cf61663-64bit-disk-killed", &table::MOVE_WITHOUT_STORE),
     ("5cf61663-64bit-install-killed", &table::INSTALL_CONFIGURED),
 ];
+
+const CARD: &str = "etc var/lib";
+
+fn boot_released(start: Start, version: &str) -> Site {
+    let site = start.boot().unwrap();
+    site.prints("bramble --version", &[&format!("bramble {version}\n")]);
+    site
+}
 
 fn pack(site: &Site, number: u8, fixture: &str, paths: &str) {
     site.run_on(number, "systemctl stop k3s; systemctl stop bramble").success();
@@ -67,8 +76,7 @@ fn system_unfinished_commands_block_others_and_continue() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_fixtures() {
-    let site = Start::Switched.boot().unwrap();
-    site.prints("bramble --version", &["bramble 0.6.0\n"]);
+    let site = boot_released(Start::Switched, "0.6.0");
     customise(&site, 1);
     site.ok("bramble backup /mnt/usb");
     pack(&site, 1, DESCRIBED, "mnt/usb");

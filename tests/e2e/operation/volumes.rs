@@ -10,23 +10,31 @@ const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
 const RUN: &str = "bramble backup --volumes";
 const WANTS: &str = "/etc/systemd/system/timers.target.wants";
 
-fn boot() -> Option<Site> {
-    let site = Start::Switched.boot()?;
-    if site.run("command -v restic").code != Some(0) {
+pub fn has_restic(site: &Site) -> bool {
+    let is_installed = site.run("command -v restic").code == Some(0);
+    if !is_installed {
         skipped("install restic");
-        return None;
     }
+    is_installed
+}
+
+fn boot() -> Option<Site> {
+    let site = Start::Switched.boot().filter(has_restic)?;
     site.ok(&format!("install -D k3s {PHOTO}"));
     Some(site)
 }
 
-/// Gives the board a new card, and brings the files back with the printed line.
-fn assert_files_return(site: &Site) {
-    wipe_card(site, 1);
+/// Restores a new card, and brings the files back with the printed line.
+pub fn restore_with_files(site: &Site) {
     let output = site.ok("bramble restore /mnt/usb --yes");
     let (_, line) = output.lines().find(|line| line.contains("The files of its volumes")).unwrap().split_once("Run: ").unwrap();
     assert!(site.run("bramble k3s status").text().contains(line));
     site.ok(&line.replace("sudo apt install restic", ":"));
+}
+
+fn assert_files_return(site: &Site) {
+    wipe_card(site, 1);
+    restore_with_files(site);
     site.ok(&format!("cmp k3s {PHOTO}; ./k3s install"));
 }
 

@@ -1,10 +1,11 @@
 //! Fixtures of release 4e14aded: its additions to a server's description, and the settings that it leaves on a card.
 
-use super::{assert_serves_the_key, pack, unpack};
+use super::{CARD, assert_serves_the_key, boot_released, pack, unpack};
 use crate::e2e::operation::site::Site;
 use crate::e2e::operation::start::{Start, wipe_card};
 use crate::support::fixtures;
 
+const VERSION: &str = "0.7.0";
 /// The backup disk of the server that [`OWNERS_CHANGES`] has set up.
 const DESCRIBED: &str = "4e14aded-described-backup";
 /// A new card after a restore of that server's encrypted backup with `--no-resume`.
@@ -14,7 +15,6 @@ const SERVER: &str = "4e14aded-64bit-server-pi";
 /// The owner's directory of that cluster.
 const DIRECTORY: &str = "4e14aded-cluster-init";
 
-const CARD: &str = "etc var/lib";
 const CONFIG_DIR: &str = "/etc/rancher/k3s";
 const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests";
 
@@ -74,16 +74,10 @@ fn insert_card(site: &Site, number: u8, fixture: &str) {
     site.run_on(number, "systemctl daemon-reload; systemctl start --no-block bramble").success();
 }
 
-fn boot_released(start: Start) -> Site {
-    let site = start.boot().unwrap();
-    site.prints("bramble --version", &["bramble 0.7.0\n"]);
-    site
-}
-
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_described_backup() {
-    let site = boot_released(Start::Switched);
+    let site = boot_released(Start::Switched, VERSION);
     site.ok(&format!("{OWNERS_CHANGES}; bramble backup /mnt/usb"));
     pack(&site, 1, DESCRIBED, "mnt/usb");
 }
@@ -91,7 +85,7 @@ fn write_described_backup() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_restored_card() {
-    let site = boot_released(Start::Switched);
+    let site = boot_released(Start::Switched, VERSION);
     site.boards.sh(&format!("enter pi1 'cat >key.txt' <'{}'", fixtures::path("age-identity.txt").display())).success();
     site.ok(&format!("{OWNERS_CHANGES}; bramble backup /mnt/usb --recipient $(grep -om1 'age1.*' key.txt)"));
     wipe_card(&site, 1);
@@ -102,7 +96,7 @@ fn write_restored_card() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_servers() {
-    let site = boot_released(Start::Cluster);
+    let site = boot_released(Start::Cluster, VERSION);
     site.ok("bramble cluster sync --ssh");
     for number in [1, 2] {
         pack(&site, number, &format!("{SERVER}{number}"), CARD);

@@ -1,0 +1,86 @@
+//! Fixtures of release ee43edfb: the links in a server's description, the record of an unfinished undo, and the volumes' repository.
+
+use super::{CARD, assert_serves_the_key, boot_released, pack, unpack};
+use crate::e2e::operation::site::Site;
+use crate::e2e::operation::start::Start;
+use crate::e2e::operation::volumes::{has_restic, restore_with_files};
+
+const VERSION: &str = "0.8.0";
+/// The backup disk of a server whose volumes' directory is a link to another disk.
+const DESCRIBED: &str = "ee43edfb-described-backup";
+/// A backup disk after two runs of the volumes' timer. The backups carry the repository's password.
+const VOLUMES: &str = "ee43edfb-volumes";
+/// A server's card after an undo was killed while k3s was stopped.
+const UNDO_KILLED: &str = "ee43edfb-64bit-undo-killed";
+
+const STORAGE: &str = "/var/lib/rancher/k3s/storage";
+const PHOTO: &str = "/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo";
+const NAMESPACE: &str = "/registry/namespaces/shop";
+
+#[test]
+fn system_recorded_link_is_printed_on_a_new_card() {
+    let Some(site) = Site::boot() else { return };
+    unpack(&site, 1, DESCRIBED);
+    site.ok("mkdir /mnt/ssd/volumes");
+    let output = site.ok("bramble restore /mnt/usb --yes");
+    site.ok(output.split_once("is lost. Run: ").expect(&output).1.lines().next().unwrap());
+    assert_eq!(site.ok(&format!("readlink {STORAGE}")), "/mnt/ssd/volumes\n");
+    site.ok("./k3s install");
+    assert_serves_the_key(&site);
+}
+
+#[test]
+fn system_volumes_return_from_the_released_repository() {
+    let Some(site) = Site::boot().filter(has_restic) else { return };
+    unpack(&site, 1, VOLUMES);
+    restore_with_files(&site);
+    assert_eq!(site.ok(&format!("cat {PHOTO}; stat -c %u:%a {PHOTO}")), "second night\n1000:640\n");
+    site.ok(&format!("./k3s install; echo third night >{PHOTO}; bramble backup --volumes"));
+    let restic = "restic --no-cache -r /mnt/usb/volumes -p /etc/rancher/k3s/restic-password";
+    assert_eq!(site.ok(&format!("{restic} dump latest {PHOTO}")), "third night\n");
+}
+
+#[test]
+fn system_unfinished_undo_continues() {
+    let Some(site) = Site::boot() else { return };
+    site.ok("systemctl stop bramble; rm -r /var/lib/*");
+    unpack(&site, 1, UNDO_KILLED);
+    site.ok("systemctl daemon-reload; systemctl start bramble");
+    let finding = site.unfinished(1).expect("the status reports the killed undo");
+    assert_eq!(finding.id, "undo-unfinished");
+    site.ok(&format!("{} --yes", finding.command));
+    site.ok(&format!("test -e /run/service/k3s.pid && bramble get {NAMESPACE} | grep shop"));
+    assert!(site.unfinished(1).is_none());
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
+fn write_described_backup() {
+    let site = boot_released(Start::Switched, VERSION);
+    site.ok(&format!("mkdir /mnt/ssd/volumes; ln -s /mnt/ssd/volumes {STORAGE}; bramble backup /mnt/usb"));
+    pack(&site, 1, DESCRIBED, "mnt/usb");
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
+fn write_volumes() {
+    let site = boot_released(Start::Switched, VERSION);
+    site.ok(&format!("install -D -o 1000 -m 640 /dev/null {PHOTO}; bramble backup /mnt/usb"));
+    site.ok(&format!("echo first night >{PHOTO}; bramble backup --volumes"));
+    // The job keeps one snapshot a day, so the first one moves to an earlier day.
+    let restic = "restic --no-cache -r /mnt/usb/volumes -p /etc/rancher/k3s/restic-password";
+    site.ok(&format!("{restic} forget latest; {restic} backup --time \"$(date -d yesterday '+%F %T')\" {STORAGE}"));
+    site.ok(&format!("echo second night >{PHOTO}; bramble backup --volumes"));
+    assert_eq!(site.ok("ls /mnt/usb/volumes/snapshots | wc -l"), "2\n");
+    pack(&site, 1, VOLUMES, "mnt/usb");
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
+fn write_killed_undo() {
+    let site = boot_released(Start::Switched, VERSION);
+    site.ok(&format!("bramble put {NAMESPACE} {{}} && bramble del {NAMESPACE}; echo 'stop k3s' >/run/interrupt-at"));
+    assert_ne!(site.run("bramble undo -n shop --yes").code, Some(0));
+    site.eventually("grep running /run/service/k3s");
+    pack(&site, 1, UNDO_KILLED, CARD);
+}
