@@ -144,13 +144,11 @@ pub(super) trait PeerIo: Send {
     fn send(&mut self, messages: Vec<Message>);
     /// Sets the members and their peer URLs. Called at startup and after each change.
     fn set_members(&mut self, members: &Membership);
-    /// Whether this member can send requests to a peer. A connection may work in only one direction.
-    fn can_reach(&self, _: MemberId) -> bool {
-        true
-    }
-    /// How long the connection to a peer has lasted; zero if that is unknown.
-    fn connected_for(&self, _: MemberId) -> Duration {
-        Duration::ZERO
+    /// How long this member has been connected to a peer, if it can send requests to it. A connection may work in only one direction.
+    fn connected_for(&self, member: MemberId) -> Option<Duration>;
+    /// Whether this member can send requests to a peer.
+    fn can_reach(&self, member: MemberId) -> bool {
+        self.connected_for(member).is_some()
     }
     /// Sends a peer request once. The outcome arrives as `Input::PeerResponse` with this number.
     fn request(&mut self, to: MemberId, number: u64, body: Bytes);
@@ -172,6 +170,10 @@ pub(super) struct NoPeers;
 
 impl PeerIo for NoPeers {
     fn send(&mut self, _: Vec<Message>) {}
+
+    fn connected_for(&self, _: MemberId) -> Option<Duration> {
+        None
+    }
 
     fn set_members(&mut self, _: &Membership) {}
 

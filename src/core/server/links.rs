@@ -83,12 +83,8 @@ impl PeerIo for PeerLinks {
         self.links.set_members(&urls, &members.removed().collect::<Vec<_>>());
     }
 
-    fn can_reach(&self, member: MemberId) -> bool {
-        self.links.is_connected(member)
-    }
-
-    fn connected_for(&self, member: MemberId) -> Duration {
-        self.links.connected_for(member).unwrap_or_default()
+    fn connected_for(&self, member: MemberId) -> Option<Duration> {
+        self.links.connected_for(member)
     }
 
     fn request(&mut self, to: MemberId, number: u64, body: Bytes) {

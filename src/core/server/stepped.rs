@@ -4,7 +4,7 @@
 
 mod network;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -61,6 +61,8 @@ struct PendingIo {
     snapshots: Mutex<Vec<(Message, Box<SnapshotReader>)>>,
     /// The removed members, as far as this member knows.
     removed: Mutex<Vec<MemberId>>,
+    /// Since when each member has been connected, if it is. A member counts as connected from its addition until [`set_connected`].
+    connected_since: Mutex<BTreeMap<MemberId, Option<Duration>>>,
     shared: Arc<Shared>,
     /// Set during a clean shutdown, which still runs the queued jobs.
     is_clean_shutdown: AtomicBool,
@@ -159,6 +161,7 @@ impl Stepped {
             requests: Mutex::default(),
             snapshots: Mutex::default(),
             removed: Mutex::default(),
+            connected_since: Mutex::default(),
             shared: shared.clone(),
             is_clean_shutdown: AtomicBool::new(false),
         });
@@ -322,6 +325,13 @@ pub fn on_peer_up(handle: &Handle, peer: MemberId) {
     handle.on_peer_up(peer);
 }
 
+/// Sets whether `server` has an outbound connection to `peer`.
+pub fn set_connected(server: &Stepped, peer: MemberId, is_connected: bool) {
+    let mut connections = lock(&server.pending.connected_since);
+    let since = connections.entry(peer).or_default();
+    *since = is_connected.then(|| since.unwrap_or_else(|| server.shared.host.clock.now()));
+}
+
 impl Drop for Stepped {
     /// Queued inputs may keep files open that the next start of this member needs.
     fn drop(&mut self) {
@@ -422,6 +432,14 @@ impl PeerIo for Outbox {
 
     fn set_members(&mut self, members: &Membership) {
         *lock(&self.0.removed) = members.removed().collect();
+        for member in members.list() {
+            lock(&self.0.connected_since).entry(member.id).or_insert(Some(self.0.shared.host.clock.now()));
+        }
+    }
+
+    fn connected_for(&self, member: MemberId) -> Option<Duration> {
+        let since = (*lock(&self.0.connected_since).get(&member)?)?;
+        Some(self.0.shared.host.clock.now().saturating_sub(since))
     }
 
     fn request(&mut self, to: MemberId, number: u64, body: Bytes) {

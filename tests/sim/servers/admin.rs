@@ -70,3 +70,25 @@ impl World {
         Some(Operation::Add { machine, learner: self.rng.permille(500) })
     }
 }
+
+/// etcd's rule, from the moment at which the cluster has formed. Each member has then had at most one tick.
+#[test]
+fn connected_voter_is_removed_only_after_five_seconds() {
+    for seed in 1..=3 {
+        let mut world = World::idle(seed, 3, &[super::timing::Timing::Default]);
+        let members = |world: &World, id| world.machines[&id].running.as_ref().unwrap().server.handle().members();
+        world.wait_until(30 * ELECTION, |world| {
+            world.running().len() == 3 && (1..=3).all(|id| members(world, id).iter().all(|member| member.has_started()))
+        });
+        let machine = world.followers()[0];
+        let member = world.machines[&machine].member.unwrap();
+        let asked = [world.leader(), world.followers()[1]];
+        for id in asked {
+            world.call(id, Operation::Remove { machine, member });
+            assert_eq!(members(&world, id).len(), 3, "seed {seed}");
+        }
+        world.pass(5 * ELECTION);
+        world.call(asked[1], Operation::Remove { machine, member });
+        assert_eq!(members(&world, asked[1]).len(), 2, "seed {seed}");
+    }
+}

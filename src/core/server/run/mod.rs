@@ -502,8 +502,8 @@ impl EventLoop {
 
     /// Validates a membership change that was requested at `at`, and proposes, defers or rejects it.
     fn change_membership(&mut self, change: Change, at: Duration, responder: Responder<Applied>) -> Result<(), Fault> {
-        if let Err(error) = self.reconfig.check_connections(&change, &self.shared.state, self.core.id(), self.now()) {
-            if self.reconfig.is_nearly_healthy(&change, &self.shared.state, self.core.id(), at) {
+        if let Err(error) = self.reconfig.check_connections(&change, &self.shared, &*self.io.peers, Duration::ZERO) {
+            if self.reconfig.is_nearly_healthy(&change, &self.shared, &*self.io.peers, self.now().saturating_sub(at)) {
                 self.reconfig.defer(at, change, responder);
             } else {
                 respond(responder, Err(error));

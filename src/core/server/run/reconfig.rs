@@ -3,7 +3,6 @@
 //! `--strict-reconfig-check` has two parts. As in etcd, the member that receives the request must have been
 //! connected to enough voters for five seconds. The leader also requires that those voters respond to it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::contacts::Contacts;
@@ -13,7 +12,6 @@ use crate::raft::{Core, Index, MemberId};
 use crate::server::io::PeerIo;
 use crate::server::message::Responder;
 use crate::server::shared::Shared;
-use crate::server::state::ReplicatedState;
 use crate::server::state::apply::Applied;
 use crate::server::state::membership::{Change, Membership};
 
@@ -28,8 +26,6 @@ pub(super) struct Reconfig {
     strict: bool,
     max_learners: usize,
     election_timeout: Duration,
-    /// When the current connection to each other member began.
-    connected_since: BTreeMap<MemberId, Duration>,
     /// Changes to retry on the next tick, with their start times.
     deferred: Vec<(Duration, Change, Responder<Applied>)>,
 }
@@ -40,7 +36,6 @@ impl Reconfig {
             strict: settings.strict_reconfig_check,
             max_learners: settings.max_learners,
             election_timeout: settings.election_timeout,
-            connected_since: BTreeMap::new(),
             deferred: Vec::new(),
         }
     }
@@ -53,25 +48,18 @@ impl Reconfig {
         std::mem::take(&mut self.deferred)
     }
 
-    /// Records which members are connected. Call it on every tick.
-    pub fn sample_connections(&mut self, now: Duration, core: &Core, peers: &dyn PeerIo) {
-        let connected = core.conf().members().filter(|member| *member != core.id() && peers.can_reach(*member));
-        let since = |id| self.connected_since.get(&id).copied().unwrap_or_else(|| now.saturating_sub(peers.connected_for(id)));
-        self.connected_since = connected.map(|id| (id, since(id))).collect();
-    }
-
-    /// Checks, on any member, that the voters connected for [`HEALTHY_AFTER`] form a quorum after `change`.
-    pub fn check_connections(&self, change: &Change, state: &ReplicatedState, own: MemberId, now: Duration) -> Result<(), Error> {
-        let members = state.members();
-        let is_stable = |id| id == own || self.connected_since.get(&id).is_some_and(|since| *since + HEALTHY_AFTER <= now);
+    /// Checks, on any member, that the voters connected for [`HEALTHY_AFTER`] form a quorum after `change`. Connections count as if
+    /// they had lasted for `wait` longer.
+    pub fn check_connections(&self, change: &Change, shared: &Shared, peers: &dyn PeerIo, wait: Duration) -> Result<(), Error> {
+        let own = shared.member_id();
+        let members = shared.state.members();
+        let is_stable = |id| id == own || peers.connected_for(id).is_some_and(|age| age + wait >= HEALTHY_AFTER);
         let stable = members.voters().filter(|voter| is_stable(voter.id)).count();
         let voters = members.voters().count();
         let needs_spare_voter = match change {
             Change::Add(_) => voters > 1,
             // The quorum does not depend on a learner or on a disconnected member.
-            Change::Remove(id) => {
-                members.voters().any(|voter| voter.id == *id) && (*id == own || self.connected_since.contains_key(id))
-            }
+            Change::Remove(id) => members.voters().any(|voter| voter.id == *id) && (*id == own || peers.can_reach(*id)),
             Change::Promote(_) => false,
         };
         if !self.strict || !needs_spare_voter || stable > voters.div_ceil(2) {
@@ -81,9 +69,9 @@ impl Reconfig {
         members.check_quorum_started(change).and(Err(Error::Unhealthy))
     }
 
-    /// Whether a change that was requested at `at` will pass [`Reconfig::check_connections`] soon, if the connections last.
-    pub fn is_nearly_healthy(&self, change: &Change, state: &ReplicatedState, own: MemberId, at: Duration) -> bool {
-        self.check_connections(change, state, own, at + MAX_HEALTH_WAIT).is_ok()
+    /// Whether a change that has waited for `waited` will pass [`Reconfig::check_connections`] soon, if the connections last.
+    pub fn is_nearly_healthy(&self, change: &Change, shared: &Shared, peers: &dyn PeerIo, waited: Duration) -> bool {
+        self.check_connections(change, shared, peers, MAX_HEALTH_WAIT.saturating_sub(waited)).is_ok()
     }
 
     /// Checks a change on the leader, in etcd's order: the strict health checks first, then its validity.

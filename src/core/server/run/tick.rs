@@ -47,7 +47,6 @@ impl EventLoop {
         }
         self.core.step(Event::Tick)?;
         self.time_out_requests(now);
-        self.reconfig.sample_connections(now, &self.core, &*self.io.peers);
         self.retry_membership_changes(now)?;
         self.transfer.poll(now, &self.core);
         self.consistency.tick(now, &self.core, &mut self.forwarding, &mut self.io)?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use smol::block_on;
@@ -77,6 +78,7 @@ impl Net {
 struct Links {
     net: Arc<Net>,
     own: Handle,
+    opened: Instant,
 }
 
 impl PeerIo for Links {
@@ -90,6 +92,10 @@ impl PeerIo for Links {
     }
 
     fn set_members(&mut self, _: &Membership) {}
+
+    fn connected_for(&self, _: MemberId) -> Option<Duration> {
+        Some(self.opened.elapsed())
+    }
 
     fn request(&mut self, to: MemberId, number: u64, body: Bytes) {
         let own = self.own.clone();
@@ -198,7 +204,7 @@ impl Board {
     pub fn start(&self, net: &Arc<Net>) -> Result<Server, Fault> {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         let connect = |own: &Handle| {
-            let links = Links { net: net.clone(), own: own.clone() };
+            let links = Links { net: net.clone(), own: own.clone(), opened: Instant::now() };
             net.members.lock().unwrap().insert(own.member_id(), (url(&self.name), own.clone()));
             Ok(Box::new(links) as Box<dyn PeerIo>)
         };
