@@ -283,13 +283,10 @@ impl Core {
         if self.in_leader_lease() {
             return;
         }
-        if self.overrules_prevote(from, term, last) {
-            return;
-        }
         let granted = term > self.term && last >= self.log.last();
         let response_term = if granted { term } else { self.term };
         self.send_then_in(response_term, from, Body::PreVoteResponse { granted, commit: self.log.safe_commit_id() });
-        if granted {
+        if granted && !self.outranks(from, last) {
             self.yield_to_candidate();
         }
     }

@@ -4,13 +4,14 @@
 //! no sync and disturbs nobody (thesis §9.6), so it can be repeated at a much shorter interval. The
 //! vote that follows keeps the full election timeout.
 //!
-//! Safety does not depend on anything here: it only changes when messages are sent, and which
-//! PreVotes are ignored. If an early election fails, the election timer starts an ordinary one.
+//! Safety does not depend on anything here: it only changes when a member campaigns. Every PreVote
+//! gets the response that it would get without an early election, and the election timer keeps
+//! running. If an early election fails, that timer starts an ordinary one.
 
 use super::core::{Core, Role};
 use super::message::Body;
 use super::timer::Failover;
-use super::types::{LogId, MemberId, Term};
+use super::types::{LogId, MemberId};
 
 /// How many calls of [`Core::hasten_election`] a member skips after it has granted a PreVote. The
 /// pause must outlast a round trip.
@@ -35,10 +36,10 @@ impl Core {
         }
     }
 
-    /// Applies the early election's tie-break from now on, although this member sends nothing before [`Core::hasten_election`].
+    /// Applies the early election's tie-break to a PreVote that the election timer has started.
     /// Two members that meet again may each have a PreVote waiting for the other.
     pub(crate) fn expect_rivals(&mut self) {
-        self.failover.is_active = true;
+        self.failover.gives_way = true;
     }
 
     /// Advances an early election; does nothing while a leader is known. Call it at a short interval.
@@ -48,7 +49,6 @@ impl Core {
         if self.leader().is_some() || !self.may_campaign() {
             return;
         }
-        self.failover.is_active = true;
         if self.failover.yield_steps > 0 && !matches!(self.role, Role::Candidate { .. }) {
             self.failover.yield_steps -= 1;
             return;
@@ -57,7 +57,7 @@ impl Core {
             // The candidate that has this member's vote may be waiting for a slow disk.
             let awaits_candidate = self.failover.last.term < self.term && self.vote.is_some_and(|vote| vote != self.config.id);
             if !awaits_candidate {
-                self.pre_campaign();
+                self.pre_campaign_early();
             }
             return;
         };
@@ -68,7 +68,7 @@ impl Core {
                 self.request_prevote(voter);
             }
         } else if self.is_split(&silent) {
-            self.pre_campaign();
+            self.pre_campaign_early();
         } else if self.term_is_durable() {
             let last = self.log.last();
             let commit = self.log.safe_commit_id();
@@ -80,28 +80,30 @@ impl Core {
         }
     }
 
+    fn pre_campaign_early(&mut self) {
+        self.failover.gives_way = true;
+        self.pre_campaign();
+    }
+
     /// Whether a candidate could only win with the vote of the lost leader, after all others responded.
     /// With two voters there are no others, and that vote is worth waiting for.
     fn is_split(&self, silent: &[MemberId]) -> bool {
         self.conf.voters.len() > 2 && silent.iter().all(|&voter| Some(voter) == self.failover.last.leader)
     }
 
-    /// Breaks the tie between two pre-candidates with equal logs, which would otherwise split the
-    /// vote. Returns true if this member has the lower id; it then repeats its own request instead of
-    /// responding.
-    pub(super) fn overrules_prevote(&mut self, from: MemberId, term: Term, last: LogId) -> bool {
-        let is_rival = matches!(self.role, Role::PreCandidate { .. }) && term.0 == self.term.0 + 1 && last == self.log.last();
-        let overrules = self.failover.is_active && is_rival && self.config.id < from;
-        if overrules {
-            self.request_prevote(from);
-        }
-        overrules
+    /// Breaks the tie between two pre-candidates with equal logs whose requests have crossed. Each grants the other's, so the vote
+    /// would be split if both went on. Returns true if this member goes on, because it has the lower id.
+    ///
+    /// The rival receives this member's request before the grant, and gives way. If it has lost or ignored that request, it campaigns instead.
+    pub(super) fn outranks(&self, rival: MemberId, last: LogId) -> bool {
+        let Role::PreCandidate { votes } = &self.role else { return false };
+        self.config.id < rival && last == self.log.last() && !votes.has_responded(rival)
     }
 
     /// Gives way to the candidate to which this member has granted a PreVote or a vote.
     pub(super) fn yield_to_candidate(&mut self) {
         self.failover.yield_steps = YIELD_STEPS;
-        if self.failover.is_active && matches!(self.role, Role::PreCandidate { .. }) {
+        if self.failover.gives_way && matches!(self.role, Role::PreCandidate { .. }) {
             self.set_role(Role::Follower { leader: None });
         }
     }

@@ -70,8 +70,9 @@ pub(super) struct Failover {
     /// The leader was forgotten through `Core::suspect_leader`, and the election timer has not
     /// expired since.
     pub(super) is_suspected: bool,
-    /// `Core::hasten_election` was called since the election timer last expired.
-    pub(super) is_active: bool,
+    /// The current PreVote belongs to an early election, and ends when this member grants a rival's. One that the election timer
+    /// starts goes on, so that a rival which cannot win holds up no election.
+    pub(super) gives_way: bool,
     /// Calls of `Core::hasten_election` left to skip.
     pub(super) yield_steps: u32,
 }
