@@ -17,8 +17,7 @@
 //!
 //! A message for an unreachable or unknown member is sent over that member's inbound connection.
 //! Its peer URLs may be wrong, which only a working cluster can correct, or it may have a newer
-//! configuration than this member. A granted vote takes that route only after earlier votes have
-//! failed to elect a leader.
+//! configuration than this member.
 //!
 //! Invariants:
 //! - No call from the server blocks, and every send queue is bounded.
@@ -54,7 +53,7 @@ use smol::Executor;
 use crate::metrics::PeerCounts;
 use crate::net::BoxFuture;
 use crate::net::timers::Timers;
-use crate::raft::{Body, MemberId, Message};
+use crate::raft::{MemberId, Message};
 
 pub(crate) use acceptor::refuse_and_observe;
 pub use acceptor::refuse_while_starting;
@@ -169,39 +168,11 @@ struct Members {
     abandoned: BTreeSet<MemberId>,
     /// The send queues of inbound urgent connections, used as return routes.
     return_routes: BTreeMap<MemberId, Weak<Outbox>>,
-    /// Votes and prevotes granted since the last message to or from a leader.
-    votes: u32,
 }
-
-/// How many granted votes may fail to elect a leader before a vote is sent over a return route.
-const MAX_DEFERRED_VOTES: u32 = 2;
 
 impl Members {
     fn has_connection(&self, member: MemberId) -> bool {
         self.links.get(&member).is_some_and(Link::is_connected)
-    }
-
-    /// Counts granted votes, and returns whether `body` must wait for an outbound connection rather
-    /// than take a return route. This member could not forward requests to a leader that it cannot
-    /// dial, so it avoids electing one. The limit exists because that candidate may be the only one
-    /// with a complete log.
-    fn defer_vote(&mut self, body: &Body) -> bool {
-        match body {
-            Body::PreVoteResponse { granted: true, .. } | Body::VoteResponse { granted: true, .. } => {
-                self.votes = self.votes.saturating_add(1);
-                self.votes <= MAX_DEFERRED_VOTES
-            }
-            Body::PreVote { .. }
-            | Body::PreVoteResponse { .. }
-            | Body::Vote { .. }
-            | Body::VoteResponse { .. }
-            | Body::Removed { .. } => false,
-            // A message to or from a leader.
-            _ => {
-                self.votes = 0;
-                false
-            }
-        }
     }
 }
 
@@ -241,12 +212,11 @@ impl Links {
     /// Queues Raft messages without blocking. A message is dropped if its queue is full or there is
     /// no route.
     pub fn send(&self, messages: Vec<Message>) {
-        let mut members = self.0.members();
+        let members = self.0.members();
         for message in messages {
             let connected = members.has_connection(message.to);
-            let deferred = members.defer_vote(&message.body);
             match (members.links.get(&message.to), members.return_routes.get(&message.to).and_then(Weak::upgrade)) {
-                (Some(link), _) if connected || deferred => link.send(message),
+                (Some(link), _) if connected => link.send(message),
                 (_, Some(return_route)) => drop(return_route.push(outbox::Outbound::Message(message))),
                 (Some(link), None) => link.send(message),
                 (None, None) => log::debug!(member:% = message.to; "dropped a Raft message: no route to the member"),

@@ -266,18 +266,11 @@ fn member_with_wrong_urls_gets_the_return_route() {
     one.send(vec![heartbeat(1, 2, 9)]);
     world.settle();
     assert_eq!(messages(&recorder), [&entries[..], &[heartbeat(1, 2, 9)]].concat());
-    // Requests could not be forwarded to such a leader, so it gets a vote only if elections keep
-    // failing.
+    // That member may be the only one with a complete log.
     let vote = message(1, 2, Body::PreVoteResponse { granted: true, commit: LogId::default() });
-    let delivered = |count: u32| {
-        (0..count).for_each(|_| one.send(vec![vote.clone()]));
-        world.settle();
-        messages(&recorder).len()
-    };
-    assert_eq!(delivered(MAX_DEFERRED_VOTES), 0);
-    assert_eq!(delivered(2), 2);
-    one.send(vec![heartbeat(1, 3, 1)]);
-    assert_eq!(delivered(MAX_DEFERRED_VOTES), 0);
+    one.send(vec![vote.clone()]);
+    world.settle();
+    assert_eq!(messages(&recorder), [vote]);
     // Without the inbound connection, the latest message waits for an outbound one.
     two.set_members(&[], &[]);
     world.settle();

@@ -24,6 +24,8 @@ const SILENT_INTERVALS: u32 = 6;
 const ELECTION_TIMEOUTS: u32 = 2;
 /// How long a member waits for a working leader's connection and heartbeat, after another voter has connected.
 const LEADER_GRACE: Duration = Duration::from_millis(200);
+/// For how long a member ignores candidates that it cannot dial, once per loss of the leader. It covers this member's own first attempt.
+const UNDIALABLE_DELAY: Duration = Duration::from_secs(1);
 /// Marks the number of a peer request as a probe. The other bits hold the term in which it was sent.
 const PROBE: u64 = 1 << 63;
 
@@ -40,6 +42,8 @@ pub(super) struct Failover {
     received_bytes: u64,
     /// The last response to a probe was a refusal, so the leader's bytes say nothing in its favour.
     is_refused: bool,
+    /// When this member first ignored a PreVote, since it last had a leader.
+    ignoring_since: Option<Duration>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,6 +75,7 @@ impl Failover {
             probed_term: None,
             received_bytes: 0,
             is_refused: false,
+            ignoring_since: None,
         }
     }
 
@@ -89,6 +94,9 @@ impl Failover {
 
     /// Handles a new term or leader.
     pub fn on_leadership_changed(&mut self, now: Duration, core: &Core) {
+        if core.leader().is_some() {
+            self.ignoring_since = None;
+        }
         self.state = match (core.leader(), self.state) {
             (Some(leader), _) if leader == core.id() => State::Leading,
             // A late message has restored a suspected leader. If that leader is dead, no probe will succeed.
@@ -137,10 +145,18 @@ impl Failover {
         }
     }
 
-    /// Whether to drop `message` because an early election should not choose its sender: this member
+    /// Whether to drop `message` because an early election should rather choose this member than its sender: this member
     /// could not forward requests to a leader that it cannot dial.
-    pub fn ignores(&self, message: &Message, peers: &dyn PeerIo) -> bool {
-        matches!((self.state, &message.body), (State::Electing(_), Body::PreVote { .. })) && !peers.can_reach(message.from)
+    ///
+    /// A sender whose log is ahead may be the only possible leader, so it is never ignored. Any other waits for at most
+    /// [`UNDIALABLE_DELAY`]. If it wins, it transfers the leadership.
+    pub fn ignores(&mut self, message: &Message, now: impl FnOnce() -> Duration, core: &Core, peers: &dyn PeerIo) -> bool {
+        let (State::Electing(_), Body::PreVote { last, .. }) = (self.state, &message.body) else { return false };
+        if *last != core.last() || peers.can_reach(message.from) {
+            return false;
+        }
+        let now = now();
+        now < *self.ignoring_since.get_or_insert(now) + UNDIALABLE_DELAY
     }
 
     /// Whether the loss of the current leader would start an early election.

@@ -398,7 +398,7 @@ impl EventLoop {
         self.check_sender(message.from)?;
         self.contacts.record(message.from);
         self.failover.on_message(&message, || self.shared.host.clock.now());
-        if self.failover.ignores(&message, &*self.io.peers) {
+        if self.failover.ignores(&message, || self.shared.host.clock.now(), &self.core, &*self.io.peers) {
             return Ok(());
         }
         // Backpressure: while checkpoints are behind, drop appends to bound memory; the leader resends
