@@ -2,7 +2,7 @@
 //! disks, clocks and network; `servers` does the same with whole servers. A seed determines a run
 //! exactly, and a thousand runs take seconds.
 //!
-//! The ignored tests `soak_raft` and `soak_servers` run `SEEDS` seeds, starting at `SEED`, on all
+//! The ignored tests, whose names begin with `soak_`, run `SEEDS` seeds, starting at `SEED`, on all
 //! cores. A failing run prints its last events and how to replay it.
 //!
 //! | File | Contents |
@@ -72,6 +72,20 @@ impl Simulation for servers::World {
 
     fn finish(self) -> (Coverage, Vec<String>, u64) {
         (self.facts.coverage, self.trace.unwrap_or_default(), self.sum)
+    }
+}
+
+impl Simulation for servers::Election {
+    fn new(seed: u64, traced: bool) -> servers::Election {
+        servers::Election::new(seed, traced)
+    }
+
+    fn run(&mut self) -> CheckResult {
+        servers::Election::run(self)
+    }
+
+    fn finish(self) -> (Coverage, Vec<String>, u64) {
+        self.world.finish()
     }
 }
 
@@ -152,6 +166,11 @@ fn servers_survive_faults() {
     check_seeds::<servers::World>(1, env_number("SEEDS", 30));
 }
 
+#[test]
+fn elections_end_in_time() {
+    check_seeds::<servers::Election>(1, env_number("SEEDS", 100));
+}
+
 /// A short fork that repeats a term, an abandoned state transfer, a half removed WAL, and an interrupted first snapshot.
 #[test]
 fn servers_survive_rare_faults() {
@@ -178,6 +197,7 @@ fn same_seed_replays_the_same_run() {
     }
     check::<World>();
     check::<servers::World>();
+    check::<servers::Election>();
 }
 
 /// `SEED` is the first seed and `SEEDS` the number of runs.
@@ -191,6 +211,12 @@ fn soak_raft() {
 #[ignore = "long-running: make soak SUITE=sim SEED= SEEDS="]
 fn soak_servers() {
     soak::<servers::World>(&REQUIRED_OF_SERVERS);
+}
+
+#[test]
+#[ignore = "long-running: make soak SUITE=sim SEED= SEEDS="]
+fn soak_elections() {
+    soak::<servers::Election>(&[]);
 }
 
 fn soak<P: Simulation>(required: &[&str]) {

@@ -188,6 +188,25 @@ fn second_board_after_a_power_cut_completes_a_quorum_at_once() {
     }
 }
 
+/// The other follower could not forward its requests to that member.
+#[test]
+fn follower_that_cannot_be_dialled_leads_only_if_its_log_is_ahead() {
+    for (seed, (position, is_ahead)) in (1..).zip([(0, false), (1, false), (0, true), (1, true)]) {
+        let mut world = World::settled_with(seed, 3);
+        let leader = world.leader();
+        let hidden = world.followers()[position];
+        let other = world.followers()[1 - position];
+        world.block(&[(other, hidden)]);
+        if is_ahead {
+            world.cuts.insert((leader, other));
+            world.put(leader);
+        }
+        world.end(leader, true);
+        world.wait_until(800 * MILLI, |world| !world.leaders().is_empty());
+        assert_eq!(world.leader(), if is_ahead { hidden } else { other }, "seed {seed}");
+    }
+}
+
 #[test]
 fn restarted_follower_disturbs_no_leader() {
     for seed in 1..=4 {

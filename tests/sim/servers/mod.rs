@@ -6,17 +6,21 @@
 //! |---|---|
 //! | `world.rs` | The event queue |
 //! | `machine.rs`, `network.rs` | A member with its disk and clock; the traffic between members |
+//! | `connections.rs` | Which member can dial which, and the messages that wait for a connection |
 //! | `clients.rs`, `watchers.rs`, `admin.rs` | The workload |
 //! | `auth.rs` | Users and roles: their changes and their checks |
 //! | `faults.rs`, `corruption.rs` | The injected faults |
 //! | `startup.rs`, `outages.rs` | A member's start; runs with old images, missing disks and forced clusters |
 //! | `timing.rs`, `failover.rs` | The members' timeouts; scripted runs that check them |
+//! | `elections.rs` | Runs that bound the time without a leader |
 //! | `history.rs`, `leases.rs` | The checks |
 
 mod admin;
 mod auth;
 mod clients;
+mod connections;
 mod corruption;
+mod elections;
 mod failover;
 mod faults;
 mod history;
@@ -29,4 +33,5 @@ mod timing;
 mod watchers;
 mod world;
 
+pub use elections::Election;
 pub use world::World;

@@ -8,9 +8,7 @@ use std::task::{Context, Poll, Waker};
 use bramble::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
 use bramble::raft::{Body, MemberId, Message};
 use bramble::server::Handle;
-use bramble::server::stepped::{
-    NoResponse, PeerRequest, SnapshotReader, SnapshotReceiver, merge_cluster_views, on_peer_up, read_cluster,
-};
+use bramble::server::stepped::{NoResponse, PeerRequest, SnapshotReader, SnapshotReceiver, merge_cluster_views, read_cluster};
 use bytes::Bytes;
 
 use super::machine::url;
@@ -83,22 +81,29 @@ impl World {
         if let Body::Append { prev, entries, .. } = &message.body {
             self.facts.raft.logged(message.from.0, *prev, entries)?;
         }
+        if let Some(message) = self.queue_if_disconnected(message) {
+            self.transmit(message);
+        }
+        Ok(())
+    }
+
+    /// Sends a message over a connection.
+    pub fn transmit(&mut self, message: Message) {
         if self.rng.permille(self.plan.loss) {
-            self.facts.coverage.hit("a message is lost");
-            return Ok(());
+            return self.facts.coverage.hit("a message is lost");
         }
         if self.rng.permille(self.plan.duplicates) {
             self.facts.coverage.hit("a message is duplicated");
             let delay = self.rng.between(MILLI, 3 * ELECTION);
             self.after(delay, SimEvent::Deliver(message.clone()));
         }
-        let mut delay = if self.keeps_order { 3 * MILLI } else { self.latency() };
+        let mut delay = self.latency();
         if self.rng.permille(self.plan.late) {
             self.facts.coverage.hit("a message is delayed");
             delay = self.rng.between(20 * MILLI, 4 * ELECTION);
         }
-        self.after(delay, SimEvent::Deliver(message));
-        Ok(())
+        let arrival = if self.keeps_order { self.connections.next_arrival(&message, self.now + delay) } else { self.now + delay };
+        self.at(arrival, SimEvent::Deliver(message));
     }
 
     fn latency(&mut self) -> u64 {
@@ -159,7 +164,7 @@ impl World {
             self.at(self.machines[&to].paused_until, SimEvent::PeerRequest { by, to, number, question });
             return Ok(());
         }
-        let Some(handle) = self.reach(Some(by.id), Some(to)).filter(|_| !self.machines[&to].is_forced) else {
+        let Some(handle) = self.dial(by.id, to).filter(|_| !self.machines[&to].is_forced) else {
             // A sender that is partitioned mid-request may not know whether the request arrived.
             let unheard = self.rng.permille(500);
             self.send_response(by, number, Err(if unheard { NoResponse::Unheard } else { NoResponse::Unknown }));
@@ -196,7 +201,7 @@ impl World {
     fn start_snapshot(&mut self, from: Instance, announced: Message, source: Box<SnapshotReader>) {
         self.facts.coverage.hit("a snapshot is sent");
         let to = self.number_of(announced.to);
-        let sink = self.reach(Some(from.id), to).and_then(|handle| handle.receive_snapshot(&announced).ok());
+        let sink = to.and_then(|to| self.dial(from.id, to)).and_then(|handle| handle.receive_snapshot(&announced).ok());
         match (to, sink) {
             (Some(id), Some(sink)) => {
                 let to = Instance { id, incarnation: self.machines[&id].incarnation };
@@ -255,28 +260,6 @@ impl World {
         }
     }
 
-    /// Tells member `id` and the others that they have connected, in each direction that works.
-    pub fn open_connections(&mut self, id: u64) {
-        let running = self.running();
-        let others = running.iter().copied().filter(|other| *other != id && running.contains(&id));
-        for (from, to) in others.flat_map(|other| [(id, other), (other, id)]) {
-            if let (Some(member), Some(handle)) = (self.machines[&from].member, self.reach(Some(from), Some(to))) {
-                on_peer_up(&handle, member);
-                self.schedule_work(to);
-            }
-        }
-    }
-
-    /// Tells the other members that the process of member `id` has exited, as its closed connections would.
-    pub fn close_connections(&mut self, id: u64) {
-        for other in self.running() {
-            if let (Some(member), Some(handle)) = (self.machines[&id].member, self.reach(Some(id), Some(other))) {
-                handle.on_peer_down(member);
-                self.schedule_work(other);
-            }
-        }
-    }
-
     /// Fails the peer requests and snapshot transfers of a member that has stopped.
     pub fn fail_transfers(&mut self, id: u64, peer_requests: Vec<PendingRequest>) {
         for PendingRequest { by, number, .. } in peer_requests {
@@ -296,8 +279,7 @@ impl World {
             let urls = if machine.has_state { machine.repair_urls.clone() } else { machine.others(id) };
             let is_reached = |other: &u64| urls.contains(&url(*other)) && !self.cuts.contains(&(*other, id));
             let others: Vec<u64> = self.machines.keys().copied().filter(is_reached).collect();
-            let peer_requests =
-                others.into_iter().filter_map(|other| Some((other, query_peer(self.reach(Some(id), Some(other))?))));
+            let peer_requests = others.into_iter().filter_map(|other| Some((other, query_peer(self.dial(id, other)?))));
             let peer_requests = peer_requests.collect();
             self.machines.get_mut(&id).expect("the machine exists").bootstrap_query =
                 Some(BootstrapQuery { peer_requests, reported: Vec::new(), until: self.now + BOOTSTRAP_TIMEOUT });

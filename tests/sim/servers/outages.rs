@@ -67,7 +67,7 @@ impl World {
         self.machines.values().map(|machine| machine.member).collect()
     }
 
-    fn shuffled(&mut self) -> Vec<u64> {
+    pub fn shuffled(&mut self) -> Vec<u64> {
         let mut ids: Vec<u64> = self.machines.keys().copied().collect();
         ids.sort_by_cached_key(|_| self.rng.next());
         ids

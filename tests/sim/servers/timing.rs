@@ -12,8 +12,9 @@ pub enum Timing {
     Default,
     /// An election timeout of [`ELECTION`].
     Short,
-    /// The default timeouts without fast failover. The member ignores the fields of peer requests that
-    /// release 0.1.0 does not know.
+    /// The default timeouts as flags, which turns fast failover off.
+    Explicit,
+    /// Like [`Timing::Explicit`]. The member also ignores the fields of peer requests that release 0.1.0 does not know.
     FirstRelease,
 }
 
@@ -36,7 +37,7 @@ impl Timing {
         let flags: &[&str] = match self {
             Timing::Default => &[],
             Timing::Short => &["--heartbeat-interval=200", "--election-timeout=1000"],
-            Timing::FirstRelease => &["--heartbeat-interval=500", "--election-timeout=5000"],
+            Timing::Explicit | Timing::FirstRelease => &["--heartbeat-interval=500", "--election-timeout=5000"],
         };
         let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let Ok(Command::Serve(parsed)) = read(Program::Bramble, &flags, &[]) else { panic!("{flags:?} are refused") };

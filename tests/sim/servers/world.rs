@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::auth::Auth;
 use super::clients::{Operation, PAUSE, Request};
+use super::connections::Connections;
 use super::faults::FaultPlan;
 use super::history::History;
 use super::leases::Leases;
@@ -118,6 +119,7 @@ pub struct World {
     pub blocked_loop: Option<u64>,
     /// Whether Raft messages arrive in the order in which they were sent.
     pub keeps_order: bool,
+    pub connections: Connections,
     pub cuts: BTreeSet<(u64, u64)>,
     pub facts: Facts,
     pub plan: FaultPlan,
@@ -182,6 +184,7 @@ impl World {
             timings: BTreeMap::new(),
             blocked_loop: None,
             keeps_order: false,
+            connections: Connections::default(),
             facts: Facts::default(),
             plan: FaultPlan::default(),
             transfers: Vec::new(),
@@ -340,6 +343,7 @@ impl World {
             return Ok(());
         }
         let now = self.now;
+        self.report_connections(id);
         let Some(machine) = self.awake(id, incarnation, SimEvent::Turn) else { return Ok(()) };
         let Some(running) = &mut machine.running else { return Ok(()) };
         if running.due.turn > now {
@@ -415,6 +419,7 @@ impl World {
             self.waiting[request.client] = None;
         }
         self.fail_transfers(id, peer_requests);
+        self.connections.discard_queues(id);
         if !power {
             self.close_connections(id);
         }
