@@ -17,7 +17,7 @@ use super::loader::Loader;
 use super::recent::{ROW_OVERHEAD, Recent};
 use super::row::key_of;
 use super::state::{Garbage, Pruning, State};
-use super::stored::validate_row;
+use super::stored::{STEP_ROWS, validate_row};
 use crate::backend::{Backend, Reader, Size, Table, WriteError, Writer};
 use crate::error::Fault;
 use crate::memory::Budget;
@@ -317,13 +317,28 @@ impl Store {
         self.state().garbage_len() > MAX_GARBAGE_ROWS
     }
 
-    /// Whether the file has more compacted rows than the next regular checkpoint deletes, or consists mostly of them. Neither is the
-    /// case under an idle Kubernetes.
-    pub(crate) fn has_much_garbage(&self) -> bool {
+    /// The bytes of compacted rows that the file still holds. A [backlog](Store::has_compaction_backlog) is deleted whatever its
+    /// size, so it is not read, and gives 0. Blocks on the disk.
+    ///
+    /// # Errors
+    /// A fault if the checkpoint cannot be read.
+    pub(crate) fn measure_compacted(&self) -> Result<u64, Fault> {
         let state = self.state();
-        let stored: usize = state.garbage.iter().map(|pass| pass.left().partition_point(|row| !state.recent.covers(*row))).sum();
-        let retained = state.index.live_keys() as u64 + state.current.abs_diff(state.compacted);
-        stored > MAX_DELETES_PER_CHECKPOINT || stored as u64 / 4 > retained
+        if state.garbage_len() > MAX_GARBAGE_ROWS {
+            return Ok(0);
+        }
+        let compacted = state.garbage.iter().flat_map(Garbage::left);
+        let stored: Vec<Revision> = compacted.filter(|row| !state.recent.covers(**row)).copied().collect();
+        let backend = state.backend.clone();
+        drop(state);
+        let mut bytes = 0;
+        for step in stored.chunks(STEP_ROWS) {
+            let mut reader = backend.reader()?;
+            for revision in step {
+                bytes += reader.value_len(Table::Row, &revision.to_key())?.map_or(0, |len| (len + ROW_OVERHEAD) as u64);
+            }
+        }
+        Ok(bytes)
     }
 
     /// Captures the changes for the next checkpoint. Only one may be in progress: call

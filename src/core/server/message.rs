@@ -169,12 +169,12 @@ pub(super) enum Part {
 /// The result of a [`Job`].
 pub(super) enum Outcome {
     /// The checkpoint now covers `applied`. `blocked` means that compacted rows remain and none could
-    /// be deleted, because reads in progress still need them.
-    Written { applied: LogId, took: Duration, blocked: bool },
+    /// be deleted, because reads in progress still need them. `compacted_bytes` is as for [`Outcome::Pruned`].
+    Written { applied: LogId, took: Duration, blocked: bool, compacted_bytes: u64 },
     /// The disk is full. The next checkpoint has to include this batch's changes.
     Full(Box<CheckpointBatch>),
-    /// The key index is pruned.
-    Pruned,
+    /// The key index is pruned. The file holds this many bytes of compacted rows.
+    Pruned(u64),
     /// Defragmentation has finished or failed.
     Defragmented,
     /// Whether an automatic defragmentation has replaced the file.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::bursts::Bursts;
 use super::settings::Thresholds;
+use crate::pb::etcdserverpb::AlarmType;
 use crate::raft::{Core, Index, LogId};
 use crate::server::io::Io;
 use crate::server::message::{Input, Job, Responder, respond};
@@ -26,6 +27,11 @@ const BLOCKED_RETRY_MAX: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A burst puts a checkpoint off until it has written this many times the rows of one.
 const BURST_FACTOR: u64 = 4;
+/// Fewest bytes of compacted rows that are worth a checkpoint of their own.
+const MIN_RECLAIM_BYTES: u64 = 1 << 20;
+/// Such a checkpoint must free this many times the bytes that it writes. Those become the next compaction's garbage, so a steady load,
+/// such as an idle Kubernetes, would otherwise cause a checkpoint with every compaction.
+const RECLAIM_FACTOR: u64 = 4;
 
 /// Decides when to write a checkpoint, and tracks the requests that wait for one. At most one
 /// checkpoint is in progress, and it is never ahead of the synced WAL.
@@ -78,6 +84,8 @@ pub(super) struct Checkpoints {
     has_awaited_pruning: bool,
     /// Compacted rows remain on disk.
     garbage: bool,
+    /// Their size, as the checkpoint thread last measured it.
+    compacted_bytes: u64,
     /// Current backoff for readers that still need compacted rows. Zero if none did last time.
     blocked_wait: Duration,
 }
@@ -109,6 +117,7 @@ impl Checkpoints {
             awaits_pruning: false,
             has_awaited_pruning: false,
             garbage: false,
+            compacted_bytes: 0,
             blocked_wait: Duration::ZERO,
         }
     }
@@ -143,11 +152,11 @@ impl Checkpoints {
         self.requested |= base > self.kept;
     }
 
-    /// Requests a checkpoint if it would delete many compacted rows. Returns whether it would.
-    pub fn request_reclaim(&mut self) -> bool {
-        let is_worthwhile = self.garbage && self.shared.state.store.has_much_garbage();
-        self.requested |= is_worthwhile && !self.running;
-        is_worthwhile
+    /// Whether the file holds so many compacted rows that checkpoints are written to delete them, however much space there is.
+    pub fn has_much_garbage(&self) -> bool {
+        let written = self.shared.admission.recent_bytes();
+        let is_large = self.compacted_bytes >= MIN_RECLAIM_BYTES.max(written.saturating_mul(RECLAIM_FACTOR));
+        self.garbage && (is_large || self.shared.state.store.has_compaction_backlog())
     }
 
     /// The last entry that the checkpoint covers.
@@ -171,8 +180,9 @@ impl Checkpoints {
         (self.requested && is_idle && self.not_before <= self.requests_wait_until).then_some(self.requests_wait_until)
     }
 
-    /// Samples the load on the disk, and lets the WAL use its idle time.
+    /// Samples the load on the disk, and lets the WAL use its idle time. Also notices if space has become short since a compaction.
     pub fn tick(&mut self, now: Duration, io: &Io) {
+        self.requested |= !self.running && self.should_reclaim();
         self.bursts.sample(now, io.wal.activity());
         io.wal.set_idle(self.bursts.is_idle());
     }
@@ -239,7 +249,8 @@ impl Checkpoints {
     }
 
     /// Frees the compacted rows that no checkpoint has written, and continues pruning if necessary.
-    pub fn on_pruned(&mut self, io: &Io) {
+    pub fn on_pruned(&mut self, compacted_bytes: u64, io: &Io) {
+        self.compacted_bytes = compacted_bytes;
         (self.pruning, self.awaits_pruning) = (false, false);
         self.shared.state.store.release_compacted();
         self.shared.admission.on_applied();
@@ -252,7 +263,7 @@ impl Checkpoints {
     }
 
     /// Releases the WAL that a durable checkpoint covers, and serves the requests that waited for it.
-    pub fn on_written(&mut self, applied: LogId, took: Duration, blocked: bool, io: &Io) {
+    pub fn on_written(&mut self, applied: LogId, took: Duration, blocked: bool, compacted_bytes: u64, io: &Io) {
         if applied.index < self.snapshot {
             return;
         }
@@ -263,6 +274,7 @@ impl Checkpoints {
         self.written = applied;
         self.written_kept = Some(self.kept);
         self.written_at = now;
+        self.compacted_bytes = compacted_bytes;
         if self.full.take().is_some() {
             log::info!("checkpoint written: the disk has free space again");
         }
@@ -383,13 +395,19 @@ impl Checkpoints {
         now >= self.not_before + delay || self.free_bytes() >= free.saturating_add(FREED_BYTES) || !self.defragments.is_empty()
     }
 
-    /// Whether deleting compacted rows justifies a checkpoint now, because a request waits for it or
-    /// space is short. Otherwise the next regular checkpoint deletes them.
+    /// Whether a checkpoint is needed although no threshold has been reached.
     fn is_urgent(&self) -> bool {
-        self.garbage && (self.shared.admission.exceeds_half_of_quota() || self.shared.admission.was_disk_full())
-            || self.shared.state.store.has_compaction_backlog()
-            || !self.compactions.is_empty()
-            || !self.defragments.is_empty()
+        self.should_reclaim() || !self.compactions.is_empty() || !self.defragments.is_empty()
+    }
+
+    /// Whether deleting compacted rows justifies a checkpoint now. Otherwise the next regular checkpoint deletes them.
+    ///
+    /// Until then they count as used: towards the quota, in the reports to peers, and in every decision about space.
+    fn should_reclaim(&self) -> bool {
+        let Shared { admission, state, .. } = &*self.shared;
+        let is_short =
+            admission.exceeds_half_of_quota() || admission.was_disk_full() || state.alarms().is_active(AlarmType::Nospace);
+        self.garbage && is_short || self.has_much_garbage()
     }
 
     fn has_compacted_rows(&self) -> bool {

@@ -446,9 +446,11 @@ impl EventLoop {
             self.heap_trim.on_freed();
         }
         match outcome {
-            Outcome::Written { applied, took, blocked } => self.checkpoints.on_written(applied, took, blocked, &self.io),
+            Outcome::Written { applied, took, blocked, compacted_bytes } => {
+                self.checkpoints.on_written(applied, took, blocked, compacted_bytes, &self.io)
+            }
             Outcome::Full(batch) => self.checkpoints.on_disk_full(*batch, &mut self.applier, &self.io),
-            Outcome::Pruned => self.checkpoints.on_pruned(&self.io),
+            Outcome::Pruned(compacted_bytes) => self.checkpoints.on_pruned(compacted_bytes, &self.io),
             Outcome::Defragmented => self.checkpoints.remeasure(),
             Outcome::AutoDefragmented(is_done) => {
                 self.checkpoints.remeasure();

@@ -66,7 +66,7 @@ impl EventLoop {
             self.disarm.tick(now, &self.shared, &self.core, &self.contacts);
         }
         if self.settings.auto_defrag {
-            self.auto_defrag.tick(now, &self.shared, &mut self.checkpoints, &self.io);
+            self.auto_defrag.tick(now, &self.shared, &self.checkpoints, &self.io);
         }
         self.shared.health.growth.sample(now, || self.shared.admission.footprint());
         self.shared.health.commits.sample(&self.core, now);

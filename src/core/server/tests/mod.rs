@@ -8,9 +8,11 @@ mod crash;
 mod disk;
 mod each_io;
 mod history;
+mod member;
 mod net;
 mod order;
 mod page_loss;
+mod reclaim;
 mod relaxed;
 mod rig;
 

@@ -62,7 +62,7 @@ impl AutoDefrag {
         }
     }
 
-    pub fn tick(&mut self, now: Duration, shared: &Shared, checkpoints: &mut Checkpoints, io: &Io) {
+    pub fn tick(&mut self, now: Duration, shared: &Shared, checkpoints: &Checkpoints, io: &Io) {
         let free = shared.admission.free_page_bytes();
         let used = shared.admission.used_bytes();
         let is_wasteful = free > used.max(MIN_FREE_BYTES);
@@ -73,7 +73,7 @@ impl AutoDefrag {
             applied: shared.raft.applied().0,
             is_wasteful,
             is_urgent: free > shared.admission.free_disk_bytes(),
-            is_shrinking: free + used > MIN_FREE_BYTES && checkpoints.request_reclaim(),
+            is_shrinking: checkpoints.has_much_garbage(),
             is_peer_down: peers.iter().any(|(_, peer)| !peer.is_working()),
             must_yield: reachable
                 .any(|(id, peer)| peer.defrag == Running || peer.defrag == Announced && *id < shared.member_id()),
