@@ -261,6 +261,13 @@ impl Admission {
         !self.was_short() && self.disk.had_headroom.load(Ordering::Relaxed)
     }
 
+    /// Whether rows may wait beyond a checkpoint's size without causing a refusal, by the last samples. Free pages in the file do not
+    /// help, because neither a large value nor the WAL can count on them.
+    pub fn may_defer_checkpoint(&self) -> bool {
+        let has_free_disk = self.free_disk_bytes() >= HEADROOM_BYTES && self.had_space_to_apply_ahead();
+        self.had_headroom() && has_free_disk && !self.exceeds_quota(RESERVED_BYTES)
+    }
+
     /// Whether the WAL had space for applying ahead at the last sample.
     pub fn had_space_to_apply_ahead(&self) -> bool {
         !self.disk.is_wal_tight.load(Ordering::Relaxed) && !self.disk.wal_full.load(Ordering::Relaxed)

@@ -384,7 +384,7 @@ impl Checkpoints {
         let admission = &self.shared.admission;
         let max_bytes = self.thresholds.recent_bytes.saturating_mul(BURST_FACTOR);
         admission.should_yield_to_writes()
-            && admission.had_headroom()
+            && admission.may_defer_checkpoint()
             && self.bursts.is_short_and_slow(io.wal.activity(), max_bytes)
     }
 

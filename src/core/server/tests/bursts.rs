@@ -33,3 +33,20 @@ fn checkpoint_does_not_wait_on_a_nearly_full_disk() {
     member.disk.set_capacity(Some(46 * MIB));
     assert_eq!(member.burst(3), 2);
 }
+
+/// A large value cannot count on the file's free pages, so it would wait for the checkpoint that waits for it.
+#[test]
+fn checkpoint_does_not_wait_on_a_full_disk_with_free_pages() {
+    let mut member = Member::start(SLOW_SYNC, &[]);
+    member.burst(60);
+    member.compact(member.revision());
+    member.disk.set_capacity(Some(1 << 40));
+    let used = (1 << 40) - member.free_bytes();
+    member.disk.set_capacity(Some(used + 20 * MIB));
+    assert_eq!(member.burst(6), 2);
+}
+
+#[test]
+fn checkpoint_does_not_wait_near_the_quota() {
+    assert_eq!(Member::start(SLOW_SYNC, &["--quota-backend-bytes=10000000"]).burst(5), 2);
+}
