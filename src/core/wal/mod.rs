@@ -449,9 +449,18 @@ impl Wal {
     pub fn next_file_job(&mut self) -> Option<FileJob> {
         let now = self.host.clock.now();
         self.review_pin(now);
-        let wanted = self.current.end >= self.current.header.len / 2;
+        let wanted = self.is_half_full();
         let foldable = (self.folds && self.unsealed.is_none()).then_some(&mut self.closed);
         self.pool.next_file_job(wanted, foldable, now)
+    }
+
+    fn is_half_full(&self) -> bool {
+        self.current.end >= self.current.header.len / 2
+    }
+
+    /// Whether the next rotation is near, and no spare is ready for it.
+    fn needs_spare(&self) -> bool {
+        self.is_half_full() && !self.pool.has(0)
     }
 
     /// Accepts the result of the outstanding file job.

@@ -146,7 +146,7 @@ pub(super) fn first_segment(host: &Host, dir: &Path, header: Header, options: Op
     let disk = &*host.disk;
     let unfinished = Name::Unfinished(0).path(dir);
     let path = Name::Segment(header.sequence).path(dir);
-    let file = spare::write_zeros(disk, &unfinished, header.len, true).map_err(|error| {
+    let file = spare::write_zeros(disk, &unfinished, header.len, true, &mut || ()).map_err(|error| {
         // Best effort: the next attempt also removes the file.
         let _ = disk.remove(&unfinished);
         error.into_fault(dir)

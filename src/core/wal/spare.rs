@@ -121,9 +121,14 @@ pub struct FileJobResult {
 impl FileJob {
     /// Runs the job. Blocks on the disk.
     pub fn run(self) -> FileJobResult {
+        self.run_paced(&mut || ())
+    }
+
+    /// Like [`FileJob::run`], and calls `rest` between the steps in which it writes a new spare.
+    pub(super) fn run_paced(self, rest: &mut dyn FnMut()) -> FileJobResult {
         let mut folded_len = None;
         let result = match self.task {
-            Task::Prepare { number, len } => self.prepare(number, len).map(Some),
+            Task::Prepare { number, len } => self.prepare(number, len, rest).map(Some),
             Task::Recycle { segment, number } => self.recycle(segment, number),
             Task::Remove { segment } => self.remove(segment).map(|()| None),
             Task::Fold { segment, number } => {
@@ -136,10 +141,10 @@ impl FileJob {
         FileJobResult { task: self.task, result, folded_len }
     }
 
-    fn prepare(&self, number: u64, len: u64) -> Result<Spare, AppendError> {
+    fn prepare(&self, number: u64, len: u64, rest: &mut dyn FnMut()) -> Result<Spare, AppendError> {
         let unfinished = Name::Unfinished(number).path(&self.dir);
         let path = Name::Spare(number).path(&self.dir);
-        let written = write_zeros(&*self.disk, &unfinished, len, self.no_fsync).and_then(|file| {
+        let written = write_zeros(&*self.disk, &unfinished, len, self.no_fsync, rest).and_then(|file| {
             self.disk.rename(&unfinished, &path).map_err(|error| failed("rename", &unfinished, &error))?;
             Ok(Spare { path, file, len })
         });
@@ -175,8 +180,14 @@ pub(super) fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 }
 
 /// Creates a file of `len` zeros, written and synced. Merely reserving the blocks would make later
-/// syncs write metadata.
-pub(super) fn write_zeros(disk: &dyn Disk, path: &Path, len: u64, no_fsync: bool) -> Result<Box<dyn File>, AppendError> {
+/// syncs write metadata. It calls `rest` after each step that has reached the device.
+pub(super) fn write_zeros(
+    disk: &dyn Disk,
+    path: &Path,
+    len: u64,
+    no_fsync: bool,
+    rest: &mut dyn FnMut(),
+) -> Result<Box<dyn File>, AppendError> {
     const STEP: u64 = WRITE_BACK_BYTES as u64;
     let file = disk.create(path).map_err(|error| failed("create", path, &error))?;
     let mut at = 0;
@@ -186,6 +197,7 @@ pub(super) fn write_zeros(disk: &dyn Disk, path: &Path, len: u64, no_fsync: bool
         at += now as u64;
         if !no_fsync && at % STEP == 0 {
             file.write_back(at - STEP, STEP).map_err(|error| failed("write", path, &error))?;
+            rest();
         }
     }
     if !no_fsync {

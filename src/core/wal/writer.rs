@@ -6,6 +6,7 @@
 //! sync waits for that work.
 
 mod group;
+mod pace;
 mod timer;
 mod worker;
 
@@ -23,6 +24,7 @@ use super::record::Payload;
 use super::{FileJobResult, Wal};
 
 use group::Writers;
+use pace::Pace;
 pub(crate) use timer::{SLOW_SYNC, SyncTimer};
 pub use worker::Stepped;
 use worker::Worker;
@@ -100,13 +102,15 @@ impl Writer {
         let (worker, jobs_rx) = Worker::new(wal, observer, report);
         let shared = worker.shared.clone();
         let for_helper = shared.clone();
+        let pace = Arc::new(Pace::default());
+        let helper_pace = pace.clone();
         let helper = spawn("wal-spare", move || {
             for job in jobs_rx {
-                for_helper.deliver_job_result(job.run());
+                for_helper.deliver_job_result(job.run_paced(&mut helper_pace.rests()));
             }
         })?;
         let thread = spawn("wal", move || {
-            worker.run();
+            worker.run(|is_urgent| pace.set_urgent(is_urgent, helper.thread()));
             // The worker has dropped the channel's sender, so the helper thread exits too.
             helper.join().expect("panics abort the process");
         })?;

@@ -98,9 +98,12 @@ impl Worker {
         (worker, jobs_rx)
     }
 
-    pub(super) fn run(mut self) {
+    /// Runs until the writer stops. After each step, it tells `set_urgent` whether an append or the shutdown may wait for a file job.
+    pub(super) fn run(mut self, set_urgent: impl Fn(bool)) {
         loop {
-            match self.step() {
+            let wait = self.step();
+            set_urgent(!matches!(wait, Wait::Nothing | Wait::Work) || self.wal.needs_spare());
+            match wait {
                 Wait::Nothing => self.wait_for_group(),
                 Wait::Work => self.shared.wait_while(|state| !state.changed && !state.wants_work(self.done)),
                 Wait::FileJob => self.shared.wait_while(|state| state.done.is_none()),

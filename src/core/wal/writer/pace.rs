@@ -1,0 +1,55 @@
+//! Paces the file job thread, so that a spare which is prepared in advance leaves the disk to the WAL's syncs.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+/// After each step of a job, the thread rests this many times as long as the step took.
+const REST_FACTOR: u32 = 4;
+
+/// Whether the file job thread may rest.
+#[derive(Default)]
+pub(super) struct Pace {
+    is_urgent: AtomicBool,
+}
+
+impl Pace {
+    /// While `is_urgent`, `helper` does not rest. A rest that it has begun ends at once.
+    pub fn set_urgent(&self, is_urgent: bool, helper: &Thread) {
+        if self.is_urgent.load(Ordering::Relaxed) != is_urgent {
+            self.is_urgent.store(is_urgent, Ordering::Relaxed);
+            helper.unpark();
+        }
+    }
+
+    /// Returns the function that a job which starts now calls after each of its steps.
+    pub fn rests(&self) -> impl FnMut() {
+        let mut step_started = Instant::now();
+        move || {
+            self.rest_after(step_started.elapsed());
+            step_started = Instant::now();
+        }
+    }
+
+    fn rest_after(&self, step: Duration) {
+        if !self.is_urgent.load(Ordering::Relaxed) {
+            thread::park_timeout(step * REST_FACTOR);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// It would otherwise hang.
+    #[test]
+    fn urgency_ends_a_rest_and_prevents_the_next() {
+        let pace = Pace::default();
+        thread::scope(|scope| {
+            let helper = scope.spawn(|| (0..16).for_each(|_| pace.rest_after(Duration::from_secs(3600))));
+            pace.set_urgent(true, helper.thread());
+            assert!(helper.join().is_ok());
+        });
+    }
+}
