@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 /// After each step of a job, the thread rests this many times as long as the step took.
 const REST_FACTOR: u32 = 4;
+/// The longest rest. A step may have met a stall, and the jobs that free space wait behind this one.
+const MAX_REST: Duration = Duration::from_millis(200);
 
 /// Whether the file job thread may rest.
 #[derive(Default)]
@@ -26,14 +28,14 @@ impl Pace {
     pub fn rests(&self) -> impl FnMut() {
         let mut step_started = Instant::now();
         move || {
-            self.rest_after(step_started.elapsed());
+            self.rest((step_started.elapsed() * REST_FACTOR).min(MAX_REST));
             step_started = Instant::now();
         }
     }
 
-    fn rest_after(&self, step: Duration) {
+    fn rest(&self, time: Duration) {
         if !self.is_urgent.load(Ordering::Relaxed) {
-            thread::park_timeout(step * REST_FACTOR);
+            thread::park_timeout(time);
         }
     }
 }
@@ -47,7 +49,7 @@ mod tests {
     fn urgency_ends_a_rest_and_prevents_the_next() {
         let pace = Pace::default();
         thread::scope(|scope| {
-            let helper = scope.spawn(|| (0..16).for_each(|_| pace.rest_after(Duration::from_secs(3600))));
+            let helper = scope.spawn(|| (0..16).for_each(|_| pace.rest(Duration::from_secs(3600))));
             pace.set_urgent(true, helper.thread());
             assert!(helper.join().is_ok());
         });
