@@ -19,6 +19,7 @@ mod file_system;
 #[cfg(any(test, not(target_env = "gnu")))] // glibc builds compile it only for its tests
 mod heap;
 mod memory;
+mod mount_option;
 mod note;
 mod owner;
 mod real;

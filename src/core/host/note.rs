@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr, fstatfs};
 
 use super::claim::check_claim;
-use super::device::has_lazytime;
+use super::mount_option::has_lazytime;
 
 const ATTRIBUTE: &CStr = c"user.bramble";
 /// The name of the side file.
