@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{major, minor};
 
 use super::SECTOR;
-use super::mount_option::{commits_often_for_timestamps, has_lazytime};
+use super::mount_option::{Ext4Options, MountOption};
 
 /// Counts the writes to a partition or disk, from the time of its creation.
 pub(crate) struct DeviceMeter {
@@ -27,8 +27,8 @@ pub(crate) struct DeviceWear {
     pub bytes: u64,
     /// The period that `bytes` covers.
     pub time: Duration,
-    /// Whether the `lazytime` mount option would save journal commits.
-    pub needs_lazytime: bool,
+    /// The mount option that would save journal commits.
+    pub needed_option: Option<MountOption>,
 }
 
 impl DeviceMeter {
@@ -50,16 +50,20 @@ impl DeviceMeter {
 
     /// Reads the counter and the current mount options.
     pub fn read(&self) -> Option<DeviceWear> {
-        let link = fs::read_link(format!("/sys/dev/block/{}", number(self.device))).ok()?;
-        let name = link.file_name()?.to_str()?.to_owned();
-        let options = fs::read_to_string(format!("/proc/fs/ext4/{name}/options")).unwrap_or_default();
+        let option = MountOption::for_this_kernel();
         Some(DeviceWear {
-            name,
+            name: name(self.device)?,
             bytes: self.bytes()?,
             time: self.started.elapsed(),
-            needs_lazytime: commits_often_for_timestamps(&options) && !has_lazytime(self.device),
+            needed_option: Ext4Options::of_device(self.device).is_some_and(|ext4| ext4.needs(option)).then_some(option),
         })
     }
+}
+
+/// The kernel's name of a block device, such as `mmcblk0p2`.
+pub(super) fn name(device: u64) -> Option<String> {
+    let link = fs::read_link(format!("/sys/dev/block/{}", number(device))).ok()?;
+    Some(link.file_name()?.to_str()?.to_owned())
 }
 
 /// Formats a device number as the kernel does: `179:2`.

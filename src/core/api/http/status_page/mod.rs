@@ -18,7 +18,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use super::gateway::HeaderMetadata;
 use super::{HttpEndpoints, PLAIN_TEXT, respond};
 use crate::go::format_bytes;
-use crate::host::{DeviceWear, MIN_VALID_UNIX_TIME};
+use crate::host::{DeviceWear, MIN_VALID_UNIX_TIME, MountOption};
 use crate::metrics::{self, BackupStatus, HistogramValues, WriteStats};
 use crate::net::tls::expiry_warnings;
 use crate::plural::counted;
@@ -187,10 +187,15 @@ impl MemberStatus {
 
     /// A change to the machine that would reduce flash wear.
     fn advice(&self) -> Option<String> {
-        let name = &self.device.as_ref().filter(|device| device.needs_lazytime)?.name;
+        let DeviceWear { name, needed_option, .. } = self.device.as_ref()?;
+        let option = (*needed_option)?;
+        let effect = match option {
+            MountOption::Lazytime => "ext4's journal writes up to 0.2 GB a day for the WAL's timestamps".to_owned(),
+            MountOption::LongCommit => format!("it saves about 0.15 GB a day of ext4's journal, but {}", option.cost()),
+        };
+        let unit = option.unit();
         Some(format!(
-            "mount {name} with the lazytime option: ext4's journal writes up to 0.2 GB a day for the WAL's timestamps. \
-             With the package, run: sudo systemctl enable --now bramble-lazytime"
+            "mount {name} with the {option} option: {effect}. With the package, run: sudo systemctl enable --now {unit}"
         ))
     }
 
@@ -369,7 +374,7 @@ pub mod tests {
                 name: "mmcblk0p2".into(),
                 bytes: 110_000_000,
                 time: Duration::from_secs(7200),
-                needs_lazytime: true,
+                needed_option: Some(MountOption::Lazytime),
             }),
             syncs: vec![("0.002".into(), 50), ("0.004".into(), 49), ("0.008".into(), 0), ("+Inf".into(), 1)],
         }
