@@ -1,9 +1,11 @@
 //! The arguments of `disk`.
 
 use argh::{ArgsInfo, FromArgs};
+use bramble_core::host::MountOption;
 
 use super::Exit;
 use crate::board::disk::{DiskArgs, Keep, show_location};
+use crate::board::machine::service::remount;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;
 use crate::frontend::session::invocation;
@@ -28,14 +30,25 @@ pub struct Disk {
     /// do not ask for confirmation
     #[argh(switch, short = 'y')]
     yes: bool,
+    /// for the package's units: give the WAL's file system this mount option, if it helps on this kernel
+    #[argh(option, arg_name = "option", hidden_help, from_str_fn(parse_mount_option))]
+    remount: Option<MountOption>,
+}
+
+fn parse_mount_option(text: &str) -> Result<MountOption, String> {
+    let options = [MountOption::Lazytime, MountOption::LongCommit];
+    options.into_iter().find(|option| option.to_string() == text).ok_or(format!("expected {} or {}", options[0], options[1]))
 }
 
 impl Run for Disk {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
         let invocation = invocation("disk", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
-        match &self.dir[..] {
-            [dir] => Ok(DiskArgs { dir: dir.clone(), keep: self.keep, invocation }.run()?),
-            [] if self.keep.is_none() && !self.yes && !self.dry_run => Ok(show_location()?),
+        let has_no_flags = self.keep.is_none() && !self.yes && !self.dry_run;
+        match (&self.dir[..], self.remount) {
+            ([dir], None) => Ok(DiskArgs { dir: dir.clone(), keep: self.keep, invocation }.run()?),
+            ([], None) if has_no_flags => Ok(show_location()?),
+            ([], Some(option)) if has_no_flags => Ok(remount::apply(option)?),
+            (_, Some(_)) => Err(Exit::bad_args("--remount takes no other arguments")),
             _ => Err(Exit::bad_args("name one directory, as in `sudo bramble disk /mnt/ssd`")),
         }
     }

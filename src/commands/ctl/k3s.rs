@@ -68,7 +68,7 @@ struct Switch {
     /// let every local user use the store
     #[argh(switch)]
     no_tls: bool,
-    /// sync Kubernetes's leases and events only every 30 s, and turn lazytime on
+    /// sync Kubernetes's leases and events only every 30 s, and remount ext4 with lazytime or commit=30
     #[argh(switch)]
     low_wear: bool,
     /// sync every write

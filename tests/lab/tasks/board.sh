@@ -132,11 +132,11 @@ task_token() {
 
 # Without the SSD, the board must not serve the store that was on the card.
 task_ssd() {
-    on pi1 'sudo systemctl enable --quiet --now bramble-lazytime'
+    on pi1 'sudo systemctl enable --quiet --now bramble-lazytime bramble-commit'
     mount_disk pi1 ssd
     rehearsed pi1 'sudo bramble disk /mnt/ssd'
-    on pi1 'findmnt -no OPTIONS /mnt/ssd'
-    said lazytime
+    on pi1 'sudo systemctl start bramble-commit; findmnt -no OPTIONS /mnt/ssd'
+    said 'lazytime|commit=30'
     changes_nothing on pi1 'sudo bramble disk /mnt/ssd'
     changes_nothing on pi1 'sudo bramble disk | grep "store in /mnt/ssd/"'
     check_data

@@ -96,7 +96,7 @@ task_k3s_close() {
     answering y pi1 'sudo bramble k3s switch --low-wear'
     check_closed
     on pi1 "cat $K3S_DROP_IN; head -c 2090000 /dev/zero | sudo k3s etcdctl put /large; sudo bramble del /large; findmnt -no OPTIONS /"
-    said lazytime
+    said 'lazytime|commit=30'
     changes_nothing on pi1 'sudo bramble k3s switch --yes --tls --fresh'
     on pi1 'sudo bramble k3s switch --yes --no-tls --no-low-wear; bramble endpoint health; sudo bramble k3s status'
     said 'syncs +every write$'

@@ -9,6 +9,7 @@ use std::{fs, io};
 use bramble_core::backup::{Attachment, Attachments};
 use bramble_core::error::Fault;
 use bramble_core::ext::ConfigExt as _;
+use bramble_core::host::MountOption;
 use bramble_core::pending_file::parent;
 use bramble_core::server::Bootstrap;
 
@@ -29,6 +30,7 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::machine::service::Service;
 use crate::board::machine::service::encryption::Inheritance;
+use crate::board::machine::service::remount;
 use crate::board::machine::service::tuning::Tuning;
 use crate::terminal::{Plan, Result, failure};
 
@@ -293,6 +295,9 @@ impl Files {
             let flags =
                 [(tuning.tls, " --tls"), (tuning.low_wear, " --low-wear")].map(|(is_on, flag)| if is_on { flag } else { "" });
             returning.push(format!("the settings of `k3s switch{}`", flags.concat()));
+            if tuning.long_commit && MountOption::for_this_kernel() == MountOption::LongCommit {
+                plan.say(remount::long_commit_notice());
+            }
         }
         returning.extend(self.variables.iter().map(|(name, value)| format!("{name}={value}")));
         let mut renamed = paths(|action| matches!(action, FileAction::Replace));

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use bramble_core::config::server_config::server_config;
 use bramble_core::config::{ListenAddr, Url};
+use bramble_core::host::MountOption;
 
 use crate::board::machine::folder::{self, INSTALLED};
 use crate::board::machine::paths::{
@@ -15,6 +16,7 @@ use crate::board::machine::paths::{
 };
 use crate::board::machine::service::Service;
 use crate::board::machine::service::encryption::RECIPIENTS;
+use crate::board::machine::service::remount;
 use crate::board::machine::service::tuning::{METRICS, Tuning};
 use crate::terminal::Result;
 
@@ -87,6 +89,7 @@ pub fn inherit(mut recorded: Tuning, service: &Service) -> Option<Tuning> {
     if service.boards.is_none() {
         tuning.tls |= recorded.tls && Tuning::tls_conflict(service).is_none();
         tuning.low_wear |= recorded.low_wear;
+        tuning.long_commit |= recorded.low_wear && recorded.long_commit && !remount::is_declined(MountOption::LongCommit);
     } else {
         recorded.variables.retain(|name, _| !tuning.variables.contains_key(name));
     }

@@ -25,7 +25,7 @@ use super::description::{self, Files, Incoming};
 use super::k3s::model::connect;
 use super::k3s::model::report::print_step_after_replacement;
 use super::machine::folder;
-use super::machine::service::Service;
+use super::machine::service::{Service, remount};
 use super::machine::store::Store;
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::terminal::{Plan, Result, failure};
@@ -88,6 +88,9 @@ impl DiskArgs {
         }
         if matches!(step, DiskAction::Move) {
             plan.say(format!("To go back: sudo bramble disk {}", shell_word(&service.config.data_dir)));
+        }
+        if place.dir.ancestors().find(|dir| dir.exists()).is_some_and(|dir| service.would_lengthen_commits(dir)) {
+            plan.say(remount::long_commit_notice());
         }
         files.describe(&mut plan);
         plan.lines.extend(place.fstab_warning()?);

@@ -24,7 +24,8 @@ use std::collections::BTreeMap;
 use super::pki::roster::Board;
 use crate::board::cluster::pki::kubernetes::ELECTIONS_NOTICE;
 use crate::board::k3s::model::handover::IF_LOST;
-use crate::board::machine::service::tuning::{LAZYTIME_NOTICE, LOW_WEAR_ENDS};
+use crate::board::machine::service::remount;
+use crate::board::machine::service::tuning::LOW_WEAR_ENDS;
 use crate::board::operation::pending;
 use crate::terminal::{CommandError, Plan, Question, Result};
 use facts::{Machine, Survey};
@@ -68,8 +69,9 @@ pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
         None => Question::IfAttended,
     };
     let mut plan = Plan { lines, risks, question };
-    if matches!(command, Command::Init(_) | Command::Add(_) | Command::Replace { .. }) {
-        plan.say(LAZYTIME_NOTICE);
+    let may_get_lazytime = traits.is_empty() || traits.values().any(|board| !board.skips_lazytime);
+    if may_get_lazytime && matches!(command, Command::Init(_) | Command::Add(_) | Command::Replace { .. }) {
+        plan.say(remount::member_notice());
     }
     if matches!(command, Command::Init(_) | Command::Add(_) | Command::Sync(_)) {
         plan.say(ELECTIONS_NOTICE);

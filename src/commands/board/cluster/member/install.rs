@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use bramble_core::config::{Tls, lossless};
 use bramble_core::escape::shell_argument;
+use bramble_core::host::MountOption;
 use bramble_core::pb::etcdserverpb::ResponseHeader;
 
 use super::install_plan::{Action, Decision, Doubt, Folder, InstallFacts};
@@ -27,7 +28,8 @@ use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INST
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Service;
 use crate::board::machine::service::encryption::{Encryption, Inheritance};
-use crate::board::machine::service::tuning::{LAZYTIME, LAZYTIME_NOTICE, LOW_WEAR_ENDS, Tuning};
+use crate::board::machine::service::remount;
+use crate::board::machine::service::tuning::{LAZYTIME, LOW_WEAR_ENDS, Tuning};
 use crate::board::machine::store::{Aside, Store};
 use crate::board::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::board::remote::membership::{self, Others, Quorum};
@@ -126,8 +128,9 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     let encryption = if joins_others { service.encryption() } else { Encryption::of(service.recipients()) };
     let inheritance = Inheritance::plan(&service, &encryption)?;
     inheritance.describe(&mut plan);
-    if is_by_hand(dir, &board) && !folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME)) {
-        plan.say(LAZYTIME_NOTICE);
+    let has_lazytime = folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME));
+    if is_by_hand(dir, &board) && !has_lazytime && MountOption::for_this_kernel() == MountOption::Lazytime {
+        plan.say(remount::member_notice());
     }
     plan.question = match &decision.1 {
         Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => {
@@ -313,8 +316,8 @@ impl Installer<'_> {
         configuration::write(&self.settings, target, &self.record, &self.facts.folder.board, self.endpoints)?;
         self.record.write_history(target)?;
         folder::write(Path::new(CLUSTER_DROP_IN), &self.settings.drop_in())?;
-        // The cluster's certificates replace those for loopback. This also makes systemd read both drop-ins.
-        Tuning { tls: false, ..self.service.tuning.clone() }.write()?;
+        // The cluster's certificates replace those for loopback, and low wear ends. This also makes systemd read both drop-ins.
+        Tuning { tls: false, long_commit: false, ..self.service.tuning.clone() }.write()?;
         self.service.enable()
     }
 

@@ -16,7 +16,7 @@ use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::k3s::model::{Direction, Handover, Stage};
 use crate::board::k3s::single::proposal::points;
 use crate::board::machine::folder::INSTALLED;
-use crate::board::machine::service::tuning::LAZYTIME_NOTICE;
+use crate::board::machine::service::remount;
 use crate::board::remote::ssh::folder_files;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 
@@ -112,7 +112,9 @@ impl<'a> Coordinator<'a> {
                 plan.say(format!(
                     "- Keep {dir}. Only `bramble cluster` then adds and removes servers: a deleted Node still votes."
                 ));
-                plan.say(format!("- {LAZYTIME_NOTICE}"));
+                if self.reports.iter().any(|report| !report.skips_lazytime) {
+                    plan.say(format!("- {}", remount::member_notice()));
+                }
             }
             Direction::Leave => {
                 plan.say("Plan: stop k3s everywhere, and copy the data to a new etcd. Bramble and its backups end.")

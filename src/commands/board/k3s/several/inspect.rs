@@ -8,7 +8,7 @@ use bramble_core::data_dir::DataDir;
 use bramble_core::ext::{ConfigExt as _, FaultExt as _};
 use bramble_core::go::format_bytes;
 use bramble_core::host::crc32c::crc32c;
-use bramble_core::host::free_bytes;
+use bramble_core::host::{MountOption, free_bytes};
 use bramble_core::migrate::{EtcdMember, has_writes_after};
 use bramble_core::pb::etcdserverpb::{Member, MemberListRequest, RangeRequest, StatusRequest};
 use bramble_core::server::BOOTSTRAP;
@@ -179,6 +179,7 @@ pub fn propose(node: &Node) -> Result<(PathBuf, Proposal)> {
 fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report) -> Result<()> {
     let (_, proposal) = propose(node)?;
     report.details = proposal.details();
+    report.skips_lazytime = MountOption::for_this_kernel() != MountOption::Lazytime;
     report.risks.extend(proposal.risks);
     let discarded = elections::discarded(&node.k3s.settings, &node.k3s.drop_in.origin());
     report.risks.extend(discarded.map(|warning| warning.trim_end_matches('.').to_owned()));

@@ -266,8 +266,9 @@ fn finish(node: &Node, journal: Journal) -> Result<()> {
     if needs_tombstone(node) {
         sqlite::retire(&node.k3s.sqlite_path())?;
     }
+    let remounted = node.service.await_long_commit();
     if !node.facts.is_installed() {
-        return journal.remove();
+        return journal.remove().and(remounted);
     }
     println_lossy!("k3s runs on Bramble.");
     if node.facts.is_sole_server() {
@@ -279,7 +280,7 @@ fn finish(node: &Node, journal: Journal) -> Result<()> {
         etcd_duties::assume(&node.k3s.settings)?;
     }
     let backed_up = back_up();
-    journal.remove().and(backed_up)
+    journal.remove().and(backed_up).and(remounted)
 }
 
 /// Takes the first backup, and says so if it is on the card.

@@ -20,11 +20,15 @@ pub struct Offer {
     pub low_wear: bool,
 }
 
-/// The settings that follow `present`.
-pub fn tuning(present: &Tuning, wishes: Wishes, offer: Offer) -> Tuning {
+/// The settings that follow `present`. `needs_long_commit` says that `commit=30` is the option that helps the store's disk.
+pub fn tuning(present: &Tuning, wishes: Wishes, offer: Offer, needs_long_commit: bool) -> Tuning {
+    let low_wear = wishes.low_wear.unwrap_or(present.low_wear || offer.low_wear);
+    // Low wear from an earlier release or another kernel is no consent to `commit=30`.
+    let is_chosen_now = wishes.low_wear == Some(true) || !present.low_wear;
     let mut tuning = Tuning {
         tls: wishes.tls.unwrap_or(present.tls || offer.tls),
-        low_wear: wishes.low_wear.unwrap_or(present.low_wear || offer.low_wear),
+        low_wear,
+        long_commit: low_wear && (present.long_commit || is_chosen_now && needs_long_commit),
         variables: present.variables.clone(),
     };
     tuning.variables.entry(REQUEST_LIMIT.0.into()).or_insert(REQUEST_LIMIT.1.into());
@@ -66,9 +70,29 @@ mod tests {
             (true, Some(false), true, false),
         ] {
             let present = Tuning { tls: present, low_wear: present, ..Tuning::default() };
-            let next = tuning(&present, Wishes { tls: wish, low_wear: wish }, Offer { tls: offer, low_wear: offer });
+            let next = tuning(&present, Wishes { tls: wish, low_wear: wish }, Offer { tls: offer, low_wear: offer }, true);
             assert_eq!([next.tls, next.low_wear], [expected; 2]);
-            assert_eq!(tuning(&next, Wishes::default(), Offer::default()), next);
+            assert_eq!(tuning(&next, Wishes::default(), Offer::default(), true), next);
+        }
+    }
+
+    #[test]
+    fn long_commit_begins_only_when_low_wear_is_chosen_and_ends_with_it() {
+        let without = Tuning::default();
+        let upgraded = Tuning { low_wear: true, ..Tuning::default() };
+        let agreed = Tuning { long_commit: true, ..upgraded.clone() };
+        for (present, wish, offer, is_needed, expected) in [
+            (&without, None, false, true, false),
+            (&without, None, true, true, true),
+            (&without, Some(true), false, true, true),
+            (&without, Some(true), false, false, false),
+            (&upgraded, None, true, true, false),
+            (&upgraded, Some(true), false, true, true),
+            (&agreed, None, false, false, true),
+            (&agreed, Some(false), true, true, false),
+        ] {
+            let next = tuning(present, Wishes { tls: None, low_wear: wish }, Offer { tls: false, low_wear: offer }, is_needed);
+            assert_eq!(next.long_commit, expected, "{present:?}, {wish:?}, {offer}, {is_needed}");
         }
     }
 

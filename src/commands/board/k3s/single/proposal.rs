@@ -11,7 +11,7 @@ use bramble_core::error::Fault;
 use bramble_core::escape::shell_word;
 use bramble_core::ext::ConfigExt as _;
 use bramble_core::go::format_bytes;
-use bramble_core::host::volatility;
+use bramble_core::host::{MountOption, volatility};
 use bramble_core::migrate::{self, History};
 use bramble_core::pending_file::parent;
 use bramble_core::plural::counted;
@@ -28,6 +28,7 @@ use crate::board::k3s::model::state::{self, SWITCH};
 use crate::board::k3s::model::{Datastore, Direction, Snapshots, StoreKind, carried_files};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, DISK_VARIABLES};
+use crate::board::machine::service::remount;
 use crate::board::machine::service::tuning::{METRICS, REQUEST_LIMIT, Tuning, setting_name};
 use crate::terminal::{Plan, Question, Result};
 
@@ -73,6 +74,7 @@ impl Proposal {
         }
         if node.facts.store.kind != StoreKind::Shared {
             proposal.describe_access(node);
+            proposal.describe_wear(node);
         }
         proposal.describe_elections(node);
         proposal.add_risks(node);
@@ -160,6 +162,11 @@ impl Proposal {
         self.place.as_ref().map_or(&node.service.config.data_dir, |place| &place.dir)
     }
 
+    /// The mount option that would help the store after the switch.
+    fn mount_option(&self, node: &Node) -> Option<MountOption> {
+        remount::helpful_option(&existing_part(node.service.config.wal_dir.as_deref().unwrap_or(self.data_dir(node))))
+    }
+
     /// Keeps the data on k3s's disk, unless the owner has chosen one for the store.
     fn choose_disk(&mut self, node: &Node, asks: bool) -> Result<()> {
         let config = &node.service.config;
@@ -224,7 +231,7 @@ impl Proposal {
             };
         }
         let offer = if asks { offer(node) } else { Offer::default() };
-        self.tuning = inherit::tuning(present, wishes, offer);
+        self.tuning = inherit::tuning(present, wishes, offer, self.mount_option(node) == Some(MountOption::LongCommit));
         if matches!(self.step.source(), Some(Own::Etcd(_))) || node.k3s.has_had_etcd() && !present.is_present() {
             let dropped = inherit::add_etcd_settings(&mut self.tuning, &node.k3s.settings);
             let Snapshots { variables, destination, missing, .. } = Snapshots::of(&node.k3s.settings);
@@ -257,11 +264,23 @@ impl Proposal {
                 "Every user of this board, and every pod on its network, can read and change Kubernetes's Secrets.",
             );
         }
+    }
+
+    fn describe_wear(&mut self, node: &Node) {
+        let present = &node.service.tuning;
         if self.tuning.low_wear {
-            self.note(Topic::Wear, "To spare the disk, a power cut may lose 30 s of leases and events, and recent file times.");
+            let option = self.mount_option(node);
+            let times = if option == Some(MountOption::Lazytime) { ", and recent file times" } else { "" };
+            self.note(Topic::Wear, format!("To spare the disk, a power cut may lose 30 s of leases and events{times}."));
+            if self.tuning.long_commit && option == Some(MountOption::LongCommit) {
+                self.note(Topic::Wear, remount::long_commit_notice());
+            }
             self.note(Topic::Wear, "To sync every write, add --no-low-wear.");
         } else if present.low_wear {
             self.note(Topic::Wear, "Every write is synced again.");
+            if present.long_commit {
+                self.note(Topic::Wear, "Low wear's mount option ends at the next boot.");
+            }
         }
     }
 
@@ -371,7 +390,7 @@ pub fn points(details: Vec<String>, way_back: Option<String>) -> Vec<String> {
 /// The command that applies what a plan with a question would have included, and `wishes` have not declined.
 pub fn remaining_offer(node: &Node, wishes: Wishes) -> Option<String> {
     let present = &node.service.tuning;
-    let offered = inherit::tuning(present, wishes, offer(node));
+    let offered = inherit::tuning(present, wishes, offer(node), false);
     let gains = [
         (offered.tls && !present.tls, "close the store to other users", " --tls"),
         (offered.low_wear && !present.low_wear, "spare the card or disk", " --low-wear"),

@@ -2,6 +2,7 @@
 
 pub mod encryption;
 pub mod k3s;
+pub mod remount;
 mod restart;
 pub mod tuning;
 mod unit;
@@ -209,11 +210,6 @@ impl Service {
             // The refusal is the error to report.
             _ = self.start_in_background();
         }
-    }
-
-    /// Gives the store's present disk `lazytime`, if its last one had that from the package's unit. The status reports a failure.
-    pub fn renew_lazytime(&self) {
-        _ = systemctl("try-restart bramble-lazytime");
     }
 
     /// Makes the service start at boot.

@@ -43,17 +43,19 @@ const INHERITABLE: [&str; 7] = [
 const LOW_WEAR: &str = include_str!("low_wear.env");
 /// The WAL looks at the mount options when it opens a file, so the remount comes first.
 pub const LAZYTIME: &str = "[Unit]\nWants=bramble-lazytime.service\nAfter=bramble-lazytime.service\n";
-/// The line of a plan that gives [`LAZYTIME`] to a member of a cluster.
-pub const LAZYTIME_NOTICE: &str = "A member's ext4 gets lazytime, which spares its card. Writes stay synced, but a power cut can lose \
-    recent file times. To decline, first run on its board: sudo systemctl mask bramble-lazytime";
+/// Follows [`LAZYTIME`], in its section.
+const LONG_COMMIT: &str = "Wants=bramble-commit.service\n";
 
 /// The contents of the drop-in. The default stands for a service without one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tuning {
     /// Only root has a key with which to connect.
     pub tls: bool,
-    /// `lazytime`, and relaxed durability for Kubernetes's leases and events.
+    /// Relaxed durability for Kubernetes's leases and events, and `lazytime` where that helps.
     pub low_wear: bool,
+    /// Whether the owner has agreed to `commit=30` as a part of low wear. Releases before 0.9.0 neither write nor read it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub long_commit: bool,
     /// The limits, the metrics listener and the schedule of backups.
     pub variables: BTreeMap<String, String>,
 }
@@ -136,12 +138,15 @@ impl Tuning {
         Tuning {
             tls: text.contains(TLS_DIRECTIVE),
             low_wear: text.contains(LAZYTIME),
+            long_commit: text.contains(LONG_COMMIT),
             variables: inherited.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
         }
     }
 
     fn text(&self) -> String {
-        let mut text = format!("{NOTICE}\n{}[Service]\n", if self.low_wear { LAZYTIME } else { "" });
+        let lazytime = if self.low_wear { LAZYTIME } else { "" };
+        let long_commit = if self.low_wear && self.long_commit { LONG_COMMIT } else { "" };
+        let mut text = format!("{NOTICE}\n{lazytime}{long_commit}[Service]\n");
         for (name, value) in self.variables.iter().filter(|(name, value)| Tuning::accepts(name, value)) {
             _ = writeln!(text, "Environment={name}={value}");
         }
@@ -183,9 +188,11 @@ mod tests {
 
     #[test]
     fn drop_in_is_read_back_and_is_valid_for_the_server() {
-        for (tls, low_wear) in [(false, false), (false, true), (true, false), (true, true)] {
+        for (tls, low_wear, long_commit) in
+            [(false, false, false), (false, true, true), (true, false, false), (true, true, false)]
+        {
             let variables = [REQUEST_LIMIT, METRICS].map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-            let tuning = Tuning { tls, low_wear, variables };
+            let tuning = Tuning { tls, low_wear, long_commit, variables };
             let text = tuning.text();
             assert_eq!(Tuning::parse(&text), tuning);
             let assignments = text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));

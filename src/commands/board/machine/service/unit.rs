@@ -13,7 +13,7 @@ use crate::terminal::{Result, failure};
 
 /// The properties that a [`Unit`] has.
 const PROPERTIES: &str = "LoadState,SubState,ExecStart,Environment,EnvironmentFiles,StatusText,Result,ExecMainStatus,NRestarts,\
-    Job,MainPID,UnitFileState,ExecMainStartTimestampMonotonic";
+    Job,MainPID,UnitFileState,ExecMainStartTimestampMonotonic,Wants";
 
 /// The service at one moment.
 pub struct Unit {
