@@ -36,9 +36,10 @@ $(LAST_PACKAGE): $(RELEASED_DIR)/bramble-$(LAST_RELEASE)
 		strip -o target/stripped $< && CARGO_TARGET_DIR=target $(PACK_NATIVE) target/stripped
 	cp $(RELEASED_DIR)/$(LAST_RELEASE)/target/dist/*.deb $@
 
-# The ARM64 package of release 0.2.0, made by that commit's own scripts. The ceiling hides this checkout's commit from them.
+# The ARM64 packages of releases 0.2.0 and 0.8.0, made by those commits' own scripts. The ceiling hides this checkout's commit from them.
 RELEASED_PACKAGE = $(RELEASED_DIR)/bramble-f171c9a_arm64.deb
-released-package: $(RELEASED_PACKAGE)
+LAZYTIME_PACKAGE = $(RELEASED_DIR)/bramble-ee43edfb_arm64.deb
+released-package: $(RELEASED_PACKAGE) $(LAZYTIME_PACKAGE)
 $(RELEASED_DIR)/bramble-%_arm64.deb: | toolchain
 	$(call unpack-release,$*)
 	export SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct $*) GIT_CEILING_DIRECTORIES=$(RELEASED_DIR) && cd $(RELEASED_DIR)/$* && \

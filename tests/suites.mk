@@ -144,7 +144,7 @@ soak-registry: release oracle
 soak-ageing: static
 	BRAMBLE_BIN=$(STATIC) $(SOAK) robustness::ageing::
 soak-board: arm64 arm32 released-package
-	RELEASED_PACKAGE=$(RELEASED_PACKAGE) $(BOARD_SUITE) $(SCENARIOS)
+	RELEASED_PACKAGE=$(RELEASED_PACKAGE) LAZYTIME_PACKAGE=$(LAZYTIME_PACKAGE) $(BOARD_SUITE) $(SCENARIOS)
 # Concurrent suites need different directories.
 LAB_DIR = $(TARGET_DIR)/lab
 lab-package: $(if $(AT),,static)

@@ -96,6 +96,17 @@ run_remedy() {
     on_board eval "$command" || fail "the command of $1 should succeed: $command"
 }
 
+has_commit_interval() {
+    [ "$(on_board commit_interval)" = "$1" ]
+}
+
+# expect_default_interval MESSAGE: a unit that would change the interval runs after the service's start, so this awaits all jobs.
+expect_default_interval() {
+    await_service
+    eventually "systemd's jobs should end" prints '^No jobs' systemctl list-jobs
+    has_commit_interval 5 || fail "$1"
+}
+
 # expect_recovery ID: writes resume and the finding clears, with no further command.
 expect_recovery() {
     eventually "writes should resume" on_board write_keys 1

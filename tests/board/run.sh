@@ -4,15 +4,17 @@
 #
 # A SCENARIO is a name from MATRIX below: a scenario runs on each board that lists it, and a board runs all of its scenarios.
 # The 32-bit systems need ARMV7_BIN and ARMV6_BIN, the binaries for those boards.
-# `upgrade` needs RELEASED_PACKAGE, the ARM64 package of release 0.2.0, which `make soak SUITE=board` builds.
+# `upgrade` needs RELEASED_PACKAGE, the ARM64 package of release 0.2.0, and `upgrade-low-wear` LAZYTIME_PACKAGE, that of 0.8.0.
+# `make soak SUITE=board` builds both.
 # Downloads and each board's console log stay in target/board.
 set -euo pipefail
 
 # Each row is a board, named SYSTEM-MODEL, and its scenarios. They run in order, on one card.
 MATRIX=(
     'bookworm-small power-cut full-card lazytime'
-    'trixie-pi5 stalled-card quota full-card failing-card failing-disk'
+    'trixie-pi5 low-wear stalled-card quota full-card failing-card failing-disk'
     'trixie-small upgrade lazytime overlay'
+    'trixie-pi4 upgrade-low-wear low-wear'
     'bookworm32-pi2 power-cut restore armv6 address-space'
     'trixie32-pi4 power-cut restore armv6 address-space'
 )
@@ -64,8 +66,8 @@ run_board() {
     boot
     for scenario; do
         current="$board $scenario"
-        # The upgrade starts from a card without Bramble.
-        [ "$scenario" = upgrade ] || on_board test -e /usr/bin/bramble || install_package
+        # An upgrade starts from a card without Bramble.
+        [[ $scenario == upgrade* ]] || on_board test -e /usr/bin/bramble || install_package
         "scenario_${scenario//-/_}"
         echo "ok: $current (at $SECONDS s)"
     done
@@ -83,6 +85,8 @@ run_row() {
         is_selected "$board" || is_selected "$scenario" || continue
         if [ "$scenario" = upgrade ] && [ ! -f "${RELEASED_PACKAGE:-}" ]; then
             skip board::upgrade "RELEASED_PACKAGE names no file; run make soak SUITE=board"
+        elif [ "$scenario" = upgrade-low-wear ] && [ ! -f "${LAZYTIME_PACKAGE:-}" ]; then
+            skip board::upgrade-low-wear "LAZYTIME_PACKAGE names no file; run make soak SUITE=board"
         elif [[ $(architecture_of "${board%-*}") == armhf && ! (-f ${ARMV7_BIN:-} && -f ${ARMV6_BIN:-}) ]]; then
             skip "board::$board::$scenario" "ARMV7_BIN or ARMV6_BIN names no file; run make soak SUITE=board"
         else
@@ -109,6 +113,7 @@ prepare_packages() {
     else
         pack aarch64 "$binary" bramble
         [ ! -f "${RELEASED_PACKAGE:-}" ] || cp "$RELEASED_PACKAGE" "$packages/released.deb"
+        [ ! -f "${LAZYTIME_PACKAGE:-}" ] || cp "$LAZYTIME_PACKAGE" "$packages/lazytime.deb"
     fi
 }
 

@@ -173,18 +173,66 @@ scenario_upgrade() {
     must "the upgraded service should be healthy" bramble status --check
 }
 
+# Linux 6.12 journals timestamps in spite of lazytime, so the status must advise the option that does help.
 scenario_lazytime() {
-    prints 'run: sudo systemctl enable --now bramble-lazytime' bramble status || fail "the status should name the command"
-    must "the command should add the option and keep the others" enable_lazytime
-    must "the command should be repeatable" eval 'systemctl enable --now bramble-lazytime && systemctl restart bramble-lazytime'
-    must "the advice should end" eval '! bramble status | grep lazytime'
-    must "writes should continue" write_keys 3
+    local before
+    local after
+    prints 'commit=30.*other programs.*run: sudo systemctl enable --now bramble-commit$' bramble status ||
+        fail "the status should name the option, its cost and the command"
+    must "the unit for lazytime should not remount" enable_unit bramble-lazytime ''
+    before=$(on_board count_journal_commits)
+    must "the command should add the option and keep the others" enable_unit bramble-commit commit=30
+    after=$(on_board count_journal_commits)
+    echo "journal commits in a minute: $before, and $after with commit=30"
+    ((3 * after < before)) || fail "the option should save two thirds of the journal commits"
+    must "the command should be repeatable" enable_unit bramble-commit ''
+    must "the advice should end" eval '! bramble status | grep ^advice'
+    must "the service should restart with a longer interval" eval 'mount -o remount,commit=120 / && systemctl restart bramble bramble-commit'
+    has_commit_interval 120 || fail "a longer interval should stay"
     must "the unit's link should reach the card" sync
     switch_off
     boot
-    await_service
-    eventually "the option should return after a power cut" prints lazytime findmnt -no OPTIONS /
+    eventually "the option should return after a power cut" has_commit_interval 30
     expect_no_loss
+}
+
+# sqlite_wear FIGURE: the published median of an idle k3s on SQLite, which has no mount option that depends on the kernel.
+sqlite_wear() {
+    jq -s --arg figure "$1" 'map(select(.load == "before").figures[$figure]) | sort | .[length / 2 | floor]' \
+        "${here:?}/../bench/results/k3s-switch.jsonl"
+}
+
+# k3s is not installed, so the switch only prepares the store, and the scenario makes k3s's writes.
+scenario_low_wear() {
+    local wear
+    prints 'commit=30' bramble k3s switch --yes --tls --low-wear || fail "the plan should name the option"
+    has_commit_interval 30 || fail "the switch should apply the option"
+    ! prints lazytime findmnt -no OPTIONS / || fail "the switch should not apply lazytime"
+    wear=$(on_board count_idle_wear)
+    echo "the card under an idle k3s: $wear"
+    jq -e --argjson bytes "$(sqlite_wear gb_per_day)" --argjson flushes "$(sqlite_wear flushes_per_minute)" \
+        '.gb_per_day <= $bytes / 10 and .flushes_per_minute < $flushes' <<<"$wear" >/dev/null ||
+        fail "low wear should write at most a tenth of SQLite's bytes, with fewer flushes"
+
+    scenario_power_cut
+    eventually "the option should return after a power cut" has_commit_interval 30
+    must "low wear should end" bramble k3s switch --yes --no-tls --no-low-wear
+    reboot_board
+    expect_default_interval "the option should end at the next boot"
+}
+
+# Low wear from release 0.8.0 is no consent to commit=30.
+scenario_upgrade_low_wear() {
+    must "release 0.8.0 should install" dpkg -i lazytime.deb
+    must "its switch should turn low wear on" eval 'bramble k3s switch --yes --tls --low-wear && findmnt -no OPTIONS / | grep lazytime'
+    must "it should accept writes" write_keys 3
+    replace_package bramble.deb
+    expect_default_interval "the upgrade should keep the interval"
+    must "a switch should be repeatable" bramble k3s switch --yes --tls
+    reboot_board
+    expect_default_interval "neither a boot nor a switch that does not name low wear should change the interval"
+    ! prints lazytime findmnt -no OPTIONS / || fail "the useless option should end"
+    prints 'enable --now bramble-commit$' bramble status || fail "the status should advise the option"
 }
 
 # The steps of docs/status.md, "A store in memory". The second disk stands for the owner's computer.

@@ -145,18 +145,84 @@ move_data_to_disk() {
     mount "$disk" /mnt
     cp -a /var/lib/private/bramble/. /mnt
     umount /mnt
-    echo "UUID=$(blkid -s UUID -o value "$disk") /var/lib/private/bramble ext4 noatime,lazytime,nofail 0 2" >>/etc/fstab
+    echo "UUID=$(blkid -s UUID -o value "$disk") /var/lib/private/bramble ext4 noatime,nofail 0 2" >>/etc/fstab
     systemctl daemon-reload
     start_service
     mountpoint /var/lib/private/bramble
 }
 
-enable_lazytime() {
+# enable_unit UNIT OPTION: the unit must add that mount option, which may be empty, and keep the others.
+enable_unit() {
     local before
     before=$(findmnt -no OPTIONS /)
-    systemctl enable --now bramble-lazytime
-    [[ $before != *lazytime* && $(findmnt -no OPTIONS / | sed 's/,lazytime//') = "$before" ]]
-    findmnt -no OPTIONS / | grep lazytime
+    systemctl enable --now "$1"
+    diff <(tr , '\n' <<<"$before${2:+,$2}" | sort) <(findmnt -no OPTIONS / | tr , '\n' | sort)
+}
+
+card_name() {
+    basename "$(findfs LABEL=rootfs)"
+}
+
+commit_interval() {
+    sed -n 's/^commit=//p' "/proc/fs/ext4/$(card_name)/options"
+}
+
+journal_commits() {
+    awk 'NR == 1 { print $1 }' "/proc/fs/jbd2/$(card_name)-8/info"
+}
+
+# Prints the card's journal commits during a minute of synced writes.
+count_journal_commits() {
+    local before
+    local end
+    sync
+    before=$(journal_commits)
+    end=$((SECONDS + 60))
+    while ((SECONDS < end)); do
+        write_key
+        sleep 2
+    done
+    echo $(($(journal_commits) - before))
+}
+
+# put_random KEY BYTES [FLAG...]
+put_random() {
+    head -c "$2" /dev/urandom | bramble put "/registry/$1" "${@:3}"
+}
+
+# play_idle_k3s PERIODS: the 20 writes a minute of a switched k3s with one node, in periods of 10 s.
+play_idle_k3s() {
+    local start=$SECONDS
+    local period
+    local lease
+    for ((period = 1; period <= $1; period++)); do
+        put_random leases/kube-node-lease/pi1 550
+        put_random leases/kube-system/apiserver 720
+        read -r _ lease _ < <(bramble lease grant 15)
+        put_random masterleases/pi1 63 --lease="$lease"
+        ((period % 3)) || put_random leases/kube-system/k3s 480
+        ((period % 30)) || { put_random minions/pi1 6000 && compact; }
+        while ((SECONDS < start + 10 * period)); do sleep 0.5; done
+    done
+}
+
+# Prints the time in seconds, and the card's written sectors and flushes.
+card_counters() {
+    echo "$SECONDS $(awk '{ print $7, $16 }' "/sys/class/block/$(card_name)/stat")"
+}
+
+# Prints the card's GB a day and flushes a minute under an idle k3s, as JSON.
+count_idle_wear() {
+    local first
+    # ext4 writes the blocks of earlier transactions to their places for another half minute.
+    sync
+    play_idle_k3s 7 >/dev/null
+    first=$(card_counters)
+    play_idle_k3s 30 >/dev/null
+    echo "$first $(card_counters)" | awk '{
+        minutes = ($4 - $1) / 60
+        printf "{\"gb_per_day\": %.3f, \"flushes_per_minute\": %.1f}\n", ($5 - $2) * 512 / 1e9 * 1440 / minutes, ($6 - $3) / minutes
+    }'
 }
 
 # Even root cannot open the card from the service's control group, so the cause is DevicePolicy and not a file mode.
