@@ -88,7 +88,7 @@ prepare_images() {
     if [[ " ${*:2}" == *" upgrade"* && ! -d $cache/files/$OLD_KUBERNETES_VERSION ]]; then
         fetch_kubernetes $OLD_KUBERNETES_VERSION
     fi
-    if [[ " ${*:2}" == *" switch"* ]]; then
+    if [[ " ${*:2}" == *" switch"* || " ${*:2}" == *" wear"* ]]; then
         pack_etcd_image
     fi
     pack_busybox_images

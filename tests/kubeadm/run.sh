@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs Bramble's image under real kubeadm, kubelet and containerd, with the steps of the manual.
-# Usage, as root: run.sh STATIC_BINARY [SCENARIO...]. The scenarios are in scenarios/, and the default is all of them.
+# Usage, as root: run.sh STATIC_BINARY [SCENARIO...]. The scenarios are in scenarios/, and the default is all but `wear`.
 #
 # The nodes run in private namespaces and cgroups, without a route out. Downloads stay in target/kubeadm, and so do the logs of a
 # failed run. With HOLD=1, a failed run keeps its nodes until it is interrupted.
@@ -9,7 +9,8 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$(realpath "$here/../..")
 cache=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}/kubeadm")
-all_scenarios=(init objects undo snapshot power-cut restore join repair bad-card switch switch-three upgrade)
+default_scenarios=(init objects undo snapshot power-cut restore join repair bad-card switch switch-three upgrade)
+all_scenarios=("${default_scenarios[@]}" wear)
 # shellcheck source=tests/kubeadm/cgroups.sh
 . "$here/cgroups.sh"
 # shellcheck source=tests/kubeadm/images.sh
@@ -69,7 +70,7 @@ clean_up() {
 [ -f "${1:-}" ] || usage
 binary=$(realpath "$1")
 shift
-[ $# -gt 0 ] || set -- "${all_scenarios[@]}"
+[ $# -gt 0 ] || set -- "${default_scenarios[@]}"
 for scenario; do
     [[ " ${all_scenarios[*]} " == *" $scenario "* ]] || usage
 done
