@@ -1,7 +1,7 @@
 //! The blocks that are bar charts.
 
 use super::chart::{self, Bar, Panel, Scale};
-use super::tables::with_provenance;
+use super::tables::{kernel, with_provenance};
 use super::{Measured, reports};
 use crate::apiserver::{self, CARD_LIMIT, CREATE, LIMIT, LONG, PULL, START};
 use crate::bad_board::{self, Case};
@@ -49,17 +49,21 @@ pub fn start(measured: &Measured) -> Option<String> {
 }
 
 pub fn idle_wear(samples: &Samples) -> Option<String> {
+    let setups = switch::measured(samples);
     let panels = [
-        idle(samples, "GB a day that an idle control plane writes (less is better)", "gb_per_day")?,
-        idle(samples, "Flushes a minute", "flushes_per_minute")?,
+        idle(samples, &setups, "GB a day when idle, with the settings for Linux 6.12 (less is better)", "gb_per_day")?,
+        idle(samples, &setups, "Flushes a minute", "flushes_per_minute")?,
     ];
-    with_provenance(&image("switch", &panels, Scale::PerPanel), switch::NAME, samples)
+    let text = with_provenance(&image("switch", &panels, Scale::PerPanel), switch::NAME, samples)?;
+    Some(format!("{text}The machine ran {}.\n", kernel(samples)?))
 }
 
 pub fn idle_memory(samples: &Samples) -> Option<String> {
+    let mut setups = switch::measured(samples);
+    setups.retain(|setup| *setup != Setup::BeforeWithLongCommit);
     let panels = [
-        idle(samples, "The store's resident memory, in MB (less is better)", "rss_mb")?,
-        idle(samples, "The part that the kernel cannot evict (anonymous memory)", "anonymous_mb")?,
+        idle(samples, &setups, "The store's resident memory, in MB (less is better)", "rss_mb")?,
+        idle(samples, &setups, "The part that the kernel cannot evict (anonymous memory)", "anonymous_mb")?,
     ];
     with_provenance(&image("memory", &panels, Scale::Shared), switch::NAME, samples)
 }
@@ -80,8 +84,8 @@ pub fn outages() -> Option<String> {
     Some(format!("{}\n{}", image("bad-board", &panels, Scale::Shared), reports::bad_board_provenance(&report)?))
 }
 
-fn idle(samples: &Samples, title: &'static str, figure: &str) -> Option<Panel> {
-    by_setup(title, &switch::measured(samples), |setup| switch::figure(samples, setup, figure))
+fn idle(samples: &Samples, setups: &[Setup], title: &'static str, figure: &str) -> Option<Panel> {
+    by_setup(title, setups, |setup| switch::figure(samples, setup, figure))
 }
 
 fn by_setup(title: &'static str, setups: &[Setup], figure: impl Fn(Setup) -> Option<f64>) -> Option<Panel> {

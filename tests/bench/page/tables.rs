@@ -26,6 +26,11 @@ pub fn with_provenance(table: &str, benchmark: &str, samples: &Samples) -> Optio
     Some(format!("{table}\n{}", provenance(benchmark, &samples.machine, samples.rounds())?))
 }
 
+/// The measuring machine's kernel without the suffix of its build, such as `Linux 7.3.0`.
+pub fn kernel(samples: &Samples) -> Option<&str> {
+    samples.machine.get("kernel")?.split(['-', '+']).next()
+}
+
 /// The README's comparison with k3s's own stores.
 pub fn headline(measured: &Measured) -> Option<String> {
     let rows = [
@@ -113,7 +118,8 @@ pub fn wear_table(measured: &Measured, cases: wear::Cases) -> Option<String> {
     let mut rows = Vec::new();
     for (mount, setups) in cases {
         for (index, setup) in setups.iter().enumerate() {
-            let options = if index == 0 { format!("`{mount}`") } else { String::new() };
+            let condition = if *mount == wear::LAZYTIME { ", not on Linux 6.6 to 7.0.11" } else { "" };
+            let options = if index == 0 { format!("`{mount}`{condition}") } else { String::new() };
             let mut row = vec![options, format!("{}{}", setup.store.name(), setup.suffix)];
             for figure in ["gb_per_day", "flushes_per_minute", "pages_per_flush", "page_gb_per_day"] {
                 row.push(show(measured.wear(setup, mount, figure)?));
@@ -128,12 +134,8 @@ pub fn wear_table(measured: &Measured, cases: wear::Cases) -> Option<String> {
 pub fn wear(measured: &Measured) -> Option<String> {
     let text = with_provenance(&wear_table(measured, wear::SIMULATED_CASES)?, wear::NAME, &measured.wear)?;
     let minutes = measured.wear(&wear::DURABLE, wear::NOATIME, "minutes")?;
-    let expiry = measured.wear.machine.get("dirty_expire_centisecs")?;
-    Some(
-        text + &format!(
-            "All servers ran at once and were measured for {minutes} minutes, with `vm.dirty_expire_centisecs={expiry}`.\n"
-        ),
-    )
+    let kernel = kernel(&measured.wear)?;
+    Some(format!("{text}All servers ran at once on {kernel}, and were measured for {minutes} minutes.\n"))
 }
 
 /// A k3s server before and after a switch, with one column per setup.

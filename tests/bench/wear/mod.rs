@@ -97,20 +97,30 @@ const WITH_PAGES: Setup = bramble("paged", ", `--wal-page-size=16384`", &[PAGED]
 const ETCD: Setup = defaults(Store::Etcd);
 
 pub const NOATIME: &str = "noatime";
-const LAZYTIME: &str = "noatime,lazytime";
+/// What the package's units mount on Raspberry Pi OS's Linux 6.12. Like `noatime` alone, it has the same effect on every kernel.
+const LONG_COMMIT: &str = "noatime,commit=30";
+/// What they mount on a kernel on which it works. On others, it gives the figures of `noatime` alone.
+pub const LAZYTIME: &str = "noatime,lazytime";
 
 /// Mount options, each with the setups that are measured on them.
 pub type Cases = &'static [(&'static str, &'static [Setup])];
 
-pub const REAL_CASES: Cases = &[(NOATIME, &[real(Store::Bramble), real(Store::Etcd)]), (LAZYTIME, &[real(Store::Bramble)])];
+pub const REAL_CASES: Cases = &[
+    (NOATIME, &[real(Store::Bramble), real(Store::Etcd)]),
+    (LONG_COMMIT, &[real(Store::Bramble)]),
+    (LAZYTIME, &[real(Store::Bramble)]),
+];
 
-pub const CLUSTER_CASES: Cases =
-    &[(NOATIME, &[member(Store::Bramble), member(Store::Etcd)]), (LAZYTIME, &[member(Store::Bramble), member(Store::Etcd)])];
+pub const CLUSTER_CASES: Cases = &[
+    (NOATIME, &[member(Store::Bramble), member(Store::Etcd)]),
+    (LONG_COMMIT, &[member(Store::Bramble), member(Store::Etcd)]),
+    (LAZYTIME, &[member(Store::Bramble)]),
+];
 
 pub const SIMULATED_CASES: Cases = &[
     (NOATIME, &[DURABLE, WITH_RELAXED, WITH_PACKED, WITH_PAGES, ETCD]),
-    (LAZYTIME, &[DURABLE, WITH_RELAXED, ETCD]),
-    ("noatime,commit=60", &[DURABLE, WITH_RELAXED]),
+    (LONG_COMMIT, &[DURABLE, WITH_RELAXED, ETCD]),
+    (LAZYTIME, &[DURABLE, WITH_RELAXED]),
 ];
 
 impl Setup {
@@ -161,7 +171,8 @@ fn missed_targets(samples: &Samples) -> Missed {
     let limits = [
         (DURABLE.load(NOATIME), "gb_per_day", targets::IDLE_GB_PER_DAY),
         (DURABLE.load(NOATIME), "page_gb_per_day", targets::IDLE_PAGE_GB_PER_DAY),
-        (member(Store::Bramble).load(LAZYTIME), "gb_per_day", targets::MEMBER_GB_PER_DAY),
+        (member(Store::Bramble).load(NOATIME), "gb_per_day", targets::MEMBER_GB_PER_DAY),
+        (member(Store::Bramble).load(LONG_COMMIT), "gb_per_day", targets::MEMBER_LONG_COMMIT_GB_PER_DAY),
         (real(Store::Bramble).load(NOATIME), "rss_mb", targets::IDLE_KUBERNETES_RSS_MB),
     ];
     let check = |(load, figure, max): (String, &str, f64)| {
@@ -245,6 +256,7 @@ impl Case {
         let renewal = if has_generated_timings { Duration::from_secs(5) } else { idle::DEFAULT_RENEWAL };
         let window = std::thread::scope(|scope| {
             let _database = LockedFile::new(&db_path(self.instance.server.data_dir()));
+            let _writeback = writeback::start(&self.instance.device.volume);
             let _elections = (!self.peers.is_empty()).then(|| idle::start_k3s_elections(&self.instance.server, renewal));
             if self.control_plane.is_none() {
                 scope.spawn(|| idle::play(&self.instance.server, self.nodes, lead_in + length, renewal));

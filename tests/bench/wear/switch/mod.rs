@@ -27,6 +27,7 @@ use crate::support::kubernetes::control_plane::ControlPlane;
 use crate::support::kubernetes::kubectl::{name, revision};
 use crate::support::measure::{Figures, wanted};
 use crate::support::wait::{DEADLINE, until_within};
+use crate::targets::{self, at_most, ratio};
 
 /// The benchmark's name.
 pub const NAME: &str = "k3s-switch";
@@ -59,7 +60,16 @@ pub fn run() -> Missed {
         samples.add(Sample { load: setup.load().to_owned(), by: Generator::Light, server: setup.store(), round, figures });
     }
     samples.save(NAME);
-    Missed::new()
+    missed_targets(&samples)
+}
+
+fn missed_targets(samples: &Samples) -> Missed {
+    let limits = [("gb_per_day", targets::LOW_WEAR_SHARE_OF_BYTES), ("flushes_per_minute", targets::LOW_WEAR_SHARE_OF_FLUSHES)];
+    let check = |(name, max): (&str, f64)| {
+        let share = ratio(figure(samples, Setup::LowWear, name), figure(samples, Setup::Before, name));
+        at_most(&format!("{name} with low wear, as a share of SQLite's"), share, max)
+    };
+    limits.into_iter().filter_map(check).collect()
 }
 
 /// A figure of a setup, or `None` if it was not measured.

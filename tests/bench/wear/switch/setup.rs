@@ -9,7 +9,7 @@ use crate::support::measure::slow_volume::SlowVolume;
 use crate::support::server::{Builder, KineDriver};
 use crate::support::wait::until_within;
 use crate::support::{Security, Server};
-use crate::wear::{Instance, LAZYTIME, NOATIME};
+use crate::wear::{Instance, LONG_COMMIT, NOATIME};
 
 const LOW_WEAR_ENV: &str = include_str!("../../../../src/commands/board/machine/service/low_wear.env");
 const ELECTION_ENV: &str = include_str!("../../../../src/commands/board/k3s/model/election.env");
@@ -28,11 +28,13 @@ const KINE_START_TIMEOUT: Duration = Duration::from_secs(600);
 pub enum Setup {
     /// k3s's default: kine on SQLite.
     Before,
+    /// The same with the mount option of low wear.
+    BeforeWithLongCommit,
     /// k3s's embedded etcd.
     Etcd,
     /// kine on t4.
     T4,
-    /// After `switch --tls --low-wear`.
+    /// After `switch --tls --low-wear` on Linux 6.12.
     LowWear,
     /// After `switch --yes`.
     Durable,
@@ -40,12 +42,14 @@ pub enum Setup {
 
 impl Setup {
     /// All setups, in the order of the table's columns.
-    pub const ALL: [Setup; 5] = [Setup::LowWear, Setup::Durable, Setup::Before, Setup::Etcd, Setup::T4];
+    pub const ALL: [Setup; 6] =
+        [Setup::LowWear, Setup::Durable, Setup::Before, Setup::BeforeWithLongCommit, Setup::Etcd, Setup::T4];
 
     /// The name of the load in the samples.
     pub fn load(self) -> &'static str {
         match self {
             Setup::Before => "before",
+            Setup::BeforeWithLongCommit => "long-commit",
             Setup::Etcd => "etcd",
             Setup::T4 => "t4",
             Setup::LowWear => "low-wear",
@@ -55,13 +59,17 @@ impl Setup {
 
     /// The setup's name in tables and charts.
     pub fn title(self) -> &'static str {
-        if self == Setup::Durable { "Bramble, all synced" } else { self.store().name() }
+        match self {
+            Setup::Durable => "Bramble, all synced",
+            Setup::BeforeWithLongCommit => "SQLite, commit=30",
+            Setup::Before | Setup::Etcd | Setup::T4 | Setup::LowWear => self.store().name(),
+        }
     }
 
     /// The store that k3s uses.
     pub fn store(self) -> Store {
         match self {
-            Setup::Before => Store::Kine,
+            Setup::Before | Setup::BeforeWithLongCommit => Store::Kine,
             Setup::Etcd => Store::Etcd,
             Setup::T4 => Store::T4,
             Setup::LowWear | Setup::Durable => Store::Bramble,
@@ -70,12 +78,12 @@ impl Setup {
 
     /// Whether k3s reaches the store through kine's socket.
     pub fn uses_kine(self) -> bool {
-        matches!(self, Setup::Before | Setup::T4)
+        matches!(self.store(), Store::Kine | Store::T4)
     }
 
     /// The options with which the card is mounted.
     pub fn mount_options(self) -> &'static str {
-        if self == Setup::LowWear { LAZYTIME } else { NOATIME }
+        if matches!(self, Setup::LowWear | Setup::BeforeWithLongCommit) { LONG_COMMIT } else { NOATIME }
     }
 
     /// Starts the store on a new device.
@@ -94,7 +102,7 @@ impl Setup {
     pub fn start_server_with(self, builder: Builder, dir: &Path) -> Server {
         let builder = builder.binary(self.store().binary()).data_dir(dir.join("data"));
         match self {
-            Setup::Before => start_kine(builder, KineDriver::Sqlite("NORMAL")),
+            Setup::Before | Setup::BeforeWithLongCommit => start_kine(builder, KineDriver::Sqlite("NORMAL")),
             Setup::Etcd => builder.security(Security::Mutual).flag("--snapshot-count=10000").start(),
             Setup::T4 => start_kine(builder, KineDriver::T4),
             Setup::LowWear => {
@@ -130,7 +138,7 @@ impl Setup {
     pub(super) fn start_control_plane(self, server: &Server) -> ControlPlane {
         let mut plane = ControlPlane::start_apiserver_only(&self.endpoint(server), &[]);
         match self {
-            Setup::Before => plane.start_controllers_without_election(),
+            Setup::Before | Setup::BeforeWithLongCommit => plane.start_controllers_without_election(),
             Setup::LowWear | Setup::Durable => {
                 plane.start_controllers_without_election();
                 plane.start_election("k3s", &election_flags(ELECTION_ENV));
