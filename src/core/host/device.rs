@@ -1,4 +1,4 @@
-//! The block device under a directory: its write counter and its mount options, from `/sys` and
+//! The block device under a directory: its write counter and the mount option that it needs, from `/sys` and
 //! `/proc`.
 
 use std::fs;
@@ -6,9 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{major, minor};
-
 use super::SECTOR;
+use super::device_names::{name, number};
 use super::mount_option::{Ext4Options, MountOption};
 
 /// Counts the writes to a partition or disk, from the time of its creation.
@@ -58,17 +57,6 @@ impl DeviceMeter {
             needed_option: Ext4Options::of_device(self.device).is_some_and(|ext4| ext4.needs(option)).then_some(option),
         })
     }
-}
-
-/// The kernel's name of a block device, such as `mmcblk0p2`.
-pub(super) fn name(device: u64) -> Option<String> {
-    let link = fs::read_link(format!("/sys/dev/block/{}", number(device))).ok()?;
-    Some(link.file_name()?.to_str()?.to_owned())
-}
-
-/// Formats a device number as the kernel does: `179:2`.
-pub(super) fn number(device: u64) -> String {
-    format!("{}:{}", major(device), minor(device))
 }
 
 /// See the kernel's `Documentation/block/stat.rst`.

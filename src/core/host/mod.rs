@@ -14,6 +14,7 @@ mod compare;
 mod copy;
 pub mod crc32c;
 mod device;
+mod device_names;
 pub(crate) mod disk_reads;
 mod file_system;
 #[cfg(any(test, not(target_env = "gnu")))] // glibc builds compile it only for its tests

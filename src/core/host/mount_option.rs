@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::device;
+use super::device_names::{name, number};
 
 /// The file with the running kernel's release, as `uname -r` prints it.
 pub const KERNEL_RELEASE: &str = "/proc/sys/kernel/osrelease";
@@ -89,7 +89,7 @@ impl Ext4Options {
     }
 
     pub(super) fn of_device(device: u64) -> Option<Ext4Options> {
-        let options = fs::read_to_string(format!("/proc/fs/ext4/{}/options", device::name(device)?)).ok()?;
+        let options = fs::read_to_string(format!("/proc/fs/ext4/{}/options", name(device)?)).ok()?;
         Some(Ext4Options { commit_interval: commit_interval(&options), has_lazytime: has_lazytime(device) })
     }
 
@@ -131,7 +131,7 @@ fn commit_interval(options: &str) -> Option<u32> {
 
 /// Whether the file system on `device` is mounted with `lazytime`, which `statvfs(3)` does not report.
 pub(super) fn has_lazytime(device: u64) -> bool {
-    File::open("/proc/self/mountinfo").is_ok_and(|mounts| lists_lazytime(&mut BufReader::new(mounts), &device::number(device)))
+    File::open("/proc/self/mountinfo").is_ok_and(|mounts| lists_lazytime(&mut BufReader::new(mounts), &number(device)))
 }
 
 /// Searches proc_pid_mountinfo(5), in which the third field is the device and the last has the
