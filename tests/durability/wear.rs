@@ -66,7 +66,9 @@ fn system_serial_puts_journal_no_more_than_a_plain_write() {
     for (options, is_lazy) in [("noatime", false), ("noatime,lazytime", true)] {
         let Some(volume) = Volume::mount_with(64 << 20, options) else { return };
         let plain = File::create(volume.path().join("plain")).unwrap();
-        let unavoidable = journal_commits(&volume, || plain.write_all_at(b"value", 0).and_then(|()| plain.sync_data()).unwrap());
+        // Whole blocks, as in the WAL. A shorter write commits the journal with every option.
+        let unavoidable =
+            journal_commits(&volume, || plain.write_all_at(&[7; 4096], 0).and_then(|()| plain.sync_data()).unwrap());
         assert!(is_lazy || unavoidable > 10, "{unavoidable} commits with {options}");
 
         let server = Server::builder().data_dir(volume.path().join("data")).start();
