@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::member::{MIB, Member, SLOW_SYNC};
+use super::member::{MIB, Member, PUTS_PER_MIB, SLOW_SYNC};
 
 #[test]
 fn short_burst_writes_only_its_frames() {
@@ -40,10 +40,12 @@ fn checkpoint_does_not_wait_on_a_full_disk_with_free_pages() {
     let mut member = Member::start(SLOW_SYNC, &[]);
     member.burst(60);
     member.compact(member.revision());
-    member.disk.set_capacity(Some(1 << 40));
-    let used = (1 << 40) - member.free_bytes();
-    member.disk.set_capacity(Some(used + 20 * MIB));
-    assert_eq!(member.burst(6), 2);
+    for _ in 0..4 * PUTS_PER_MIB {
+        // The WAL frees its old segments meanwhile.
+        member.leave_free(20 * MIB);
+        member.put();
+        assert!(member.recent_bytes() < 3 * MIB);
+    }
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::server::stepped::Stepped;
 pub const MIB: u64 = 1 << 20;
 /// With its overhead, a put takes 16 KiB of the WAL.
 const VALUE_BYTES: usize = 16_000;
-const PUTS_PER_MIB: u64 = 64;
+pub const PUTS_PER_MIB: u64 = 64;
 pub const SLOW_SYNC: Duration = Duration::from_millis(10);
 const TICK: Duration = Duration::from_millis(500);
 
@@ -121,8 +121,11 @@ impl Member {
         self.server.shared().admission.recent_bytes()
     }
 
-    pub fn free_bytes(&self) -> u64 {
-        self.disk.free_bytes(self.dir.path()).unwrap()
+    /// Shrinks or grows the disk, so that it has `bytes` free.
+    pub fn leave_free(&self, bytes: u64) {
+        self.disk.set_capacity(Some(u64::MAX));
+        let used = u64::MAX - self.disk.free_bytes(self.dir.path()).unwrap();
+        self.disk.set_capacity(Some(used + bytes));
     }
 
     /// The number of segments and spares.
