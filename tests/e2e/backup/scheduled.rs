@@ -393,7 +393,8 @@ fn system_backups_leave_room_on_the_stores_disk() {
 
 #[test]
 fn system_old_backups_make_room_but_the_last_good_one_stays() {
-    let Some(volume) = Volume::mount(160 << 20) else { return };
+    // With less than 128 MiB free, the WAL prepares no spare in advance, which would take the space that this test leaves.
+    let Some(volume) = Volume::mount(136 << 20) else { return };
     let dir = volume.path().join("backups");
     fs::create_dir(&dir).unwrap();
     let mut server =
