@@ -53,7 +53,7 @@ impl MountOption {
         }
     }
 
-    /// What the option can cost at a power cut, as a clause.
+    /// Describes the option's risk of data loss at a power cut, as a clause for plans and the status.
     pub fn cost(self) -> &'static str {
         match self {
             MountOption::Lazytime => "a power cut can lose recent file times",

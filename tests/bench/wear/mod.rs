@@ -97,9 +97,9 @@ const WITH_PAGES: Setup = bramble("paged", ", `--wal-page-size=16384`", &[PAGED]
 const ETCD: Setup = defaults(Store::Etcd);
 
 pub const NOATIME: &str = "noatime";
-/// What the package's units mount on Raspberry Pi OS's Linux 6.12. Like `noatime` alone, it has the same effect on every kernel.
+/// The mount options of low wear on Raspberry Pi OS's Linux 6.12. Their effect does not depend on the kernel.
 const LONG_COMMIT: &str = "noatime,commit=30";
-/// What they mount on a kernel on which it works. On others, it gives the figures of `noatime` alone.
+/// The mount options of low wear on kernels where `lazytime` works. On others, they give the figures of `noatime` alone.
 pub const LAZYTIME: &str = "noatime,lazytime";
 
 /// Mount options, each with the setups that are measured on them.

@@ -148,7 +148,7 @@ impl Failover {
     /// Whether to drop `message` because an early election should rather choose this member than its sender: this member
     /// could not forward requests to a leader that it cannot dial.
     ///
-    /// A sender whose log is ahead may be the only possible leader, so it is never ignored. Any other waits for at most
+    /// A sender whose log is ahead may be the only possible leader, so it is never ignored. One with an equal log waits for at most
     /// [`UNDIALABLE_DELAY`]. If it wins, it transfers the leadership.
     pub fn ignores(&mut self, message: &Message, now: impl FnOnce() -> Duration, core: &Core, peers: &dyn PeerIo) -> bool {
         let (State::Electing(_), Body::PreVote { last, .. }) = (self.state, &message.body) else { return false };
